@@ -24,12 +24,6 @@ _JOINS: Final = frozenset(
 """The coroutines in which asyncio awaits other tasks or a thread through a future of its own."""
 
 
-def running_task() -> asyncio.Task[Any] | None:
-    """The current task; None outside of a loop, where `asyncio.current_task` raises."""
-    loop = running_loop()
-    return asyncio.current_task(loop) if loop else None
-
-
 def set_clock(loop: asyncio.AbstractEventLoop, monotonic: Callable[[], float]) -> None:
     """Make the timers of a loop follow this clock. Other loops than those of asyncio have clocks of their own."""
     if isinstance(loop, asyncio.BaseEventLoop):
@@ -90,6 +84,12 @@ def _awaits(task: asyncio.Task[Any], others: Container[object], joins: Container
             return True
         coroutine = getattr(coroutine, "cr_await", None)
     return False
+
+
+def is_in_task_group() -> bool:
+    """Whether the current task belongs to an `asyncio.TaskGroup`."""
+    callbacks = getattr(asyncio.current_task(), "_callbacks", None) or ()
+    return any(isinstance(getattr(callback, "__self__", None), asyncio.TaskGroup) for callback, _ in callbacks)
 
 
 def error_of(ended: asyncio.Future[Any]) -> BaseException | None:

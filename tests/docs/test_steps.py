@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from cqueue import App, context, testing
+from cqueue import App, Suspended, context, testing
 from cqueue.testing import LocalQueue
 from cqueue.worker.outcomes import RETRY_S_MAX
 from cqueue.worker.steps import stored_steps
@@ -166,8 +166,8 @@ def test_parallel_steps_are_undone_only_if_one_fails_for_good(q, failures, statu
         if what == "car" and errors:
             raise errors.pop()
 
-    names = {"asyncio": asyncio, "context": context, "book": book, "cancel": undone.append}
-    body = indent(block_with("workflows/parallel-steps.md", "py", "booked"), "    ")
+    names = {"asyncio": asyncio, "context": context, "Suspended": Suspended, "book": book, "cancel": undone.append}
+    body = indent(block_with("workflows/parallel-steps.md", "py", "return_exceptions"), "    ")
     exec(f"async def trip():\n{body}", names)  # noqa: S102 - the manual's code
     handle = app.task(names["trip"]).enqueue()
     q.run_due(app, retries=True)

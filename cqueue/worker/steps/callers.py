@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from inspect import isawaitable
 from typing import Any, Final, NamedTuple, Protocol
 
-from cqueue.patches.event_loops import running_loop, running_task
+from cqueue.patches.event_loops import running_loop
 from cqueue.worker.outcomes import RUNS_AGAIN, Cancelled, Suspended
 from cqueue.worker.steps.timing import POLL_S, REACTION_ITERATIONS, REACTION_S, SPREAD_ITERATIONS
 
@@ -130,7 +130,8 @@ def is_branch() -> bool:
 
 def may_have_siblings() -> bool:
     """Whether the current task or thread was started by a handler, so that other branches may run beside it."""
-    task = running_task()
+    loop = running_loop()
+    task = asyncio.current_task(loop) if loop else None
     return is_branch() if task is None else task.get_name() != HANDLER_THREADS
 
 
@@ -149,12 +150,6 @@ def suspended_class() -> type[Suspended]:
 async def sleep_blocking(seconds: float) -> None:
     """Block the thread for this time, in a coroutine that runs without an event loop."""
     time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
-
-
-async def pause_for_tasks() -> None:
-    """Yield to the event loop until the other tasks have reacted, and have reached their next steps."""
-    for _ in range(2 * REACTION_ITERATIONS):
-        await sleep(0)
 
 
 def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
@@ -247,7 +242,8 @@ class TaskCaller:
 
     async def let_others_begin(self) -> None:
         """Yield to the event loop a few times, so that the handler's other tasks can reach their next steps."""
-        await pause_for_tasks()
+        for _ in range(2 * REACTION_ITERATIONS):
+            await sleep(0)
 
     async def let_react(self) -> None:
         """Yield to the event loop a few times."""

@@ -56,8 +56,6 @@ class LiveBranches:
         """The unfinished tasks in the event loops that the handler has made."""
         self._threads: WeakSet[threading.Thread] = WeakSet()
         self._has_cancelled = False
-        self.stopped: set[object] = set()
-        """The tasks that a join has stopped before a new step, and that the handler may still await."""
         self._calls = pools.PoolCalls()
         self._submitting_thread: int | None = None
         self.has_new_calls = False
@@ -83,8 +81,8 @@ class LiveBranches:
     def handled_error(self) -> BaseException | None:
         """The error that the calling code is handling, or during whose handling the calling task was created."""
         handled = sys.exception()
-        if handled is None and self._reactions:
-            return self._reactions.get(event_loops.running_task())
+        if handled is None and self._reactions and event_loops.running_loop():
+            return self._reactions.get(asyncio.current_task())
         return handled
 
     def add_thread(self, thread: threading.Thread) -> None:
@@ -117,8 +115,7 @@ class LiveBranches:
         ):
             return False
         tasks = self._tasks_beside([waiter])
-        others = tasks - {waiter.task} - self.stopped
-        return all(event_loops.awaits_all(task, tasks) for task in others if not task.done())
+        return all(event_loops.awaits_all(task, tasks) for task in tasks - {waiter.task} if not task.done())
 
     def _remove_task(self, task: asyncio.Task[Any]) -> None:
         self._note_end(task)
@@ -184,7 +181,7 @@ class LiveBranches:
     def _has_busy_task(self, waiters: Collection[Waiter]) -> bool:
         waiting = {waiter.task for waiter in waiters if waiter.task}
         tasks = self._tasks_beside(waiters)
-        return not all(event_loops.awaits_only(task, tasks) for task in tasks - waiting - self.stopped)
+        return not all(event_loops.awaits_only(task, tasks) for task in tasks - waiting)
 
     def _tasks_beside(self, waiters: Collection[Waiter]) -> set[asyncio.Task[Any]]:
         tasks = self._tasks.copy()

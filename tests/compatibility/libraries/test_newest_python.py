@@ -47,27 +47,6 @@ def order():
     context().wait_for("go")
     return context().step("mail", str, outcome)
 """
-SAGA = """
-import asyncio
-from cqueue import App, Dead, context
-
-app = App()
-
-@app.task
-async def trip():
-    booked, is_declined = [], asyncio.Event()
-    def decline():
-        is_declined.set()
-        raise Dead
-    async def book():
-        for name in ("hotel", "car"):
-            await context().step_async(name, is_declined.wait)
-            booked.append(name)
-    try:
-        await asyncio.gather(book(), context().step_async("pay", decline))
-    except Dead:
-        return booked
-"""
 SHARED_POOL = """
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
@@ -145,12 +124,3 @@ def test_a_replay_raises_the_class_of_a_module_that_is_imported_lazily(q, python
     q.answer(job, "go", 1)
     start_command(command, variables)
     assert q.result(job, timeout_s=START_S) == "declined"
-
-
-def test_a_gather_holds_the_error_of_a_step_until_the_begun_steps_have_finished(q, python, start_command, tmp_path):
-    """The join uses private parts of asyncio. tests/worker/steps/test_joins.py tests it on the oldest Python."""
-    (tmp_path / "tasks.py").write_text(SAGA)
-    job = q.enqueue(type="trip")
-    variables = {"CQUEUE_NODE": q.address, "PYTHONPATH": str(tmp_path)}
-    assert start_command([python, "-m", "cqueue", "worker", "tasks:app", "--until-empty"], variables).wait(START_S) == 0
-    assert q.get(job).result == ["hotel"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import selectors
-import sys
 from collections import Counter, defaultdict
 from contextlib import suppress
 from inspect import isawaitable
@@ -38,7 +37,6 @@ class Expected:
         self._messages = defaultdict(list)
         self.kinds, self.hours, self.children = {}, {}, []
         self.trace = None
-        self._stopped = set()
         ends = [Declined] if "saga" in str(program) or "spent" in str(program) else []
         loop = asyncio.SelectorEventLoop(self._clock)
         loop.time = lambda: self._clock.now_s
@@ -54,8 +52,6 @@ class Expected:
         pass
 
     async def step_async(self, _name, function, *arguments, **options):
-        if asyncio.current_task() in self._stopped:
-            raise asyncio.CancelledError
         result = function(*arguments, **options)
         return await result if isawaitable(result) else result
 
@@ -78,21 +74,6 @@ class Expected:
         return [ChildFailed(0, 0, None) if fails else name for name, fails in payloads]
 
     # -- the world
-
-    async def gather(self, *members):
-        """If a step's error leaves a member, the steps that have begun finish first, and no other step begins."""
-        may_stop = sys.exception() is None  # In an `except` block, each member may be a refund.
-
-        async def run(member):
-            try:
-                return await member
-            except Declined:
-                self._stopped.update(tasks if may_stop else ())
-                raise
-
-        tasks = [asyncio.create_task(run(member)) for member in members]
-        await asyncio.wait(tasks)
-        return [task.result() for task in tasks if not task.cancelled()]
 
     async def work_async(self, name, kind, _caught):
         await asyncio.sleep(WAIT_S if kind == "retried" else 0)

@@ -13,7 +13,6 @@ A program is a list of statements. It returns its trace: what each statement has
     ["read"]                          spends time outside of steps
     ["all", branches, how, name]      side by side; see `SIDE_BY_SIDE`
     ["queued", branches, slots]       more branches than slots of a semaphore or pool
-    ["joined", name, members]         the error of a step leaves `asyncio.gather`, and is caught; see `MEMBERS`
     ["race", name, how]               see `RACES`; a step stores the decision, which each replay has to repeat
     ["messages", name, values]        a step sends these messages to its own job, which waits once more than needed
     ["sleep", name]
@@ -52,12 +51,6 @@ KINDS: Final = {
     "spent": "always raises Declined, and has two tries from `retrying`; only with `has_tries`",
 }
 SIDE_BY_SIDE: Final = ("gather", "group", "limited", "settled", "completed")
-MEMBERS: Final = {
-    "failing": "has the step whose error leaves the gather, after the early members",
-    "early": "has finished its step by then",
-    "running": "is in its first step, which ends only after that error, and must not begin its second step",
-    "queued": "calls its step only after that error, as behind a semaphore",
-}
 RACES: Final = ("signal", "failing", "timer", "listener", "reader")
 NESTING: Final = ("try", "finally", "loop", "wait", *SIDE_BY_SIDE)
 BASIC: Final = ("sleep", "first", "children", "try", "loop", "wait", "gather", "group", "flaky", "retried")
@@ -95,14 +88,11 @@ def seeds_for(rule: int) -> range:
     return range(-100 * rule - 39, -100 * rule + 1)
 
 
-def generate(
-    seed: int, idioms: Sequence[str] = (), *, has_tries: bool = False, has_limit: bool = False, has_join: bool = False
-) -> Program:
+def generate(seed: int, idioms: Sequence[str] = (), *, has_tries: bool = False, has_limit: bool = False) -> Program:
     """The program of a seed, by default with a few of all idioms. The seeds of `seeds_for` have fixed programs.
 
     has_tries: whether the program has sagas, and steps that need several tries. Such a program may end with an error.
     has_limit: whether the program also has a statement `queued`, which needs `has_tries`.
-    has_join: whether the program also has a statement `joined`, which needs `has_tries` and asyncio.
     """
     if seed < 0:
         return _NEEDS_RULE[-seed // 100]
@@ -118,9 +108,6 @@ def generate(
     block = generator.block(0, "", kinds)
     if has_limit:
         block.insert(chance.randint(0, len(block)), generator.queued())
-    if has_join:
-        place = chance.choice(list(blocks_of(block)))
-        place.insert(chance.randint(0, max(len(place) - 1, 0)), generator.joined())
     if has_tries and chance.random() < 0.4:
         block.insert(chance.randint(0, len(block)), generator.spent())
     return [*block, ["sleep", "sleep"]]  # The sleep makes the worker replay all of it.
@@ -146,15 +133,6 @@ class _Generator:
         length_max = chance.randint(1, 2)
         branches = [[self._item() for _ in range(chance.randint(1, length_max))] for _ in range(chance.randint(3, 5))]
         return ["queued", branches, chance.randint(1, 3)]
-
-    def joined(self) -> list[Any]:
-        """A saga around a gather. Only the running steps fail, because the others decide when the error comes."""
-        chance = self._chance
-        kinds = {"early": ("plain", "slow"), "running": ("plain", "slow", "flaky", "shaky"), "queued": ("plain",)}
-        roles = chance.choices(("early", "running", "running", "queued"), k=chance.randint(1, 4))
-        members = [["failing", "declined"], *([role, chance.choice(kinds[role])] for role in roles)]
-        chance.shuffle(members)
-        return ["joined", f"s{next(self._numbers)}", members]
 
     def spent(self) -> list[Any]:
         """A step that uses up the tries of `retrying`. Its error ends the job, or is caught, also in a branch."""

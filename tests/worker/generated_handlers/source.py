@@ -87,48 +87,6 @@ _RACES: Final = {
         decision.append(part)
     await asyncio.gather(one(' a', 0.05, 0), one(' b', 0, 0.2))""",
 }
-_JOINED: Final = """
-    async def saga(name, members):
-        booked, has_ended, errors = [], asyncio.Event(), []
-        early_ends = asyncio.Semaphore(0)
-        async def book(part, kind, work=world.work_async):
-            await context.step_async(part, work, part, kind, caught)
-            booked.append(part)
-        async def behind_the_error(*arguments):
-            await has_ended.wait()
-            if not errors:
-                raise ConnectionError('the attempt has ended before that error')
-            return await world.work_async(*arguments)
-        async def failing(part, kind):
-            try:
-                for _ in range([role for role, _ in members].count('early')):
-                    await early_ends.acquire()
-                await context.retrying(1).step_async(part, world.work_async, part, kind, caught)
-            except Declined as error:
-                errors.append(error)
-                raise
-            finally:
-                has_ended.set()
-        async def early(part, kind):
-            try:
-                await book(part, kind)
-            finally:
-                early_ends.release()
-        async def running(part, kind):
-            await book(part, kind, behind_the_error)
-            await has_ended.wait()  # A killed worker may have stored that result, but not the error.
-            await book(part + ' next', 'plain')
-        async def queued(part, kind):
-            await has_ended.wait()
-            await book(part, kind)
-        roles = dict(failing=failing, early=early, running=running, queued=queued)
-        try:
-            await world.gather(*[roles[role](f'{name} {at}', kind) for at, (role, kind) in enumerate(members)])
-        except Declined as error:
-            undone = sorted(booked)
-            for part in undone:
-                await context.step_async(part + ' undo', world.work_async, part + ' undo', 'plain', [error.step])
-            return undone"""
 
 
 def source_of(program: Program, *, is_async: bool) -> str:
@@ -243,10 +201,6 @@ class _Writer:
         yield "trace.append(traces)"
         if how == "completed" and self._is_async:  # Which thread continues first is up to the operating system.
             yield self._decided(name)
-
-    def _joined(self, name, members):
-        yield _JOINED
-        yield f"trace.append(await saga({name!r} + rounds, {members}))"
 
     def _race(self, name, how):
         if self._is_async:

@@ -78,7 +78,6 @@ class Workers(NamedTuple):
     rule: the rule that a process switches off.
     has_tries: whether the programs have sagas, and steps that need several tries.
     has_limit: whether each program has a fan-out behind a semaphore or in a small pool.
-    has_join: whether each program runs in tasks, and has a gather that the error of a step leaves.
     older: the command of a worker of the last release, which then runs about half of the rounds.
     """
 
@@ -87,12 +86,7 @@ class Workers(NamedTuple):
     rule: int = 0
     has_tries: bool = False
     has_limit: bool = False
-    has_join: bool = False
     older: Sequence[str] = ()
-
-    def type_of(self, seed: int) -> str:
-        """The type of a program's job, which decides whether the program runs in threads or in tasks."""
-        return TYPES[1] if self.has_join else TYPES[seed % 3]
 
 
 def faults_of(
@@ -100,15 +94,12 @@ def faults_of(
 ) -> list[str]:
     """What went wrong as these programs ran. The first program that went wrong is shrunk and printed."""
     found = []
-    program_of = partial(
-        generate, idioms=idioms, has_tries=workers.has_tries, has_limit=workers.has_limit, has_join=workers.has_join
-    )
+    program_of = partial(generate, idioms=idioms, has_tries=workers.has_tries, has_limit=workers.has_limit)
     for start in range(0, len(seeds), TOGETHER):
         found += _run(workers, folder, [(seed, program_of(seed)) for seed in seeds[start : start + TOGETHER]])
     if found and shrinks:
         seed, program, fault = _shrunk(workers, folder, *found[0])
-        is_async = workers.type_of(seed).startswith("tasks")
-        print(f"seed {seed}: {fault}\n{source_of(program, is_async=is_async)}")  # noqa: T201 - pytest shows it
+        print(f"seed {seed}: {fault}\n{source_of(program, is_async=seed % 3 > 0)}")  # noqa: T201 - pytest shows it
     return [f"seed {seed}: {fault}" for seed, _, fault in found]
 
 
@@ -147,7 +138,7 @@ class Trial:
         self._q, self._folder, self._workers = q, folder, workers
         self._chance = random.Random(programs[0][0])  # noqa: S311 - not for cryptography
         q.configure_queue("default", backoff={"seconds": 0}, retention_seconds=366 * 86_400)
-        jobs = [{"payload": program, "type": workers.type_of(seed)} for seed, program in programs]
+        jobs = [{"payload": program, "type": TYPES[seed % 3]} for seed, program in programs]
         self.seeds = {added.id: seed for added, (seed, _) in zip(q.enqueue_many(jobs), programs, strict=True)}
 
     def run(self, code: str = "old") -> None:
@@ -232,7 +223,7 @@ def _has_handled(job: Job) -> bool:
 def _faults_without_interruption(job: Job, expected: Expected, ledger: list[list[Any]]) -> Iterator[str]:
     runs = Counter(name for name, *_ in ledger)
     # If a busy machine stalls a branch for a second, a retry cuts that branch off, and the try does not count.
-    has_branches = any(f"'{idiom}'" in str(job.payload) for idiom in (*SIDE_BY_SIDE, *RACES, "joined"))
+    has_branches = any(f"'{idiom}'" in str(job.payload) for idiom in (*SIDE_BY_SIDE, *RACES))
     for name, kind in expected.kinds.items():
         if kind in {"plain", "slow", "late"} and runs[name] != 1:
             yield f"{name} ran {runs[name]} times, without an interruption"

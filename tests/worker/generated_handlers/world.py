@@ -98,8 +98,6 @@ class World:
     async def send_async(self, name, values):
         await asyncio.to_thread(self.send, name, values)
 
-    gather = staticmethod(asyncio.gather)
-
     def compare(self, decision, stored):
         if decision != stored:
             self._write("decisions", stored, decision)

@@ -278,7 +278,7 @@ def test_a_pool_that_the_handler_starts_after_a_caught_error_runs(q):
     assert (work(q, handler).status, sorted(service)) == ("CONCLUDED", ITEMS)
 
 
-def test_the_item_that_gets_the_slot_of_a_failed_one_does_not_begin_before_the_refund(q):
+def test_a_step_that_was_called_before_a_refund_begins_before_it(q):
     service = Service()
 
     async def handler(_job, context):
@@ -288,7 +288,7 @@ def test_the_item_that_gets_the_slot_of_a_failed_one_does_not_begin_before_the_r
             await service.step_async(context, "undo")
 
     q.enqueue()
-    assert (work(q, handler).status, service) == ("CONCLUDED", ["undo"])
+    assert (work(q, handler).status, service) == ("CONCLUDED", ["reserve", "undo"])
 
 
 def test_the_next_items_run_after_a_caught_error_without_tries(q):
@@ -346,7 +346,7 @@ def test_the_wait_of_another_branch_does_not_suspend_the_job_before_the_next_ite
 
 
 @pytest.mark.parametrize(("error", "status"), [(None, "CONCLUDED"), (Dead, "DEAD")])
-def test_the_next_item_does_not_run_if_the_handler_ends_its_job_without_awaiting_it(q, error, status):
+def test_the_next_item_runs_although_the_handler_ends_its_job_without_awaiting_it(q, error, status):
     service = Service()
 
     async def handler(_job, context):
@@ -357,7 +357,7 @@ def test_the_next_item_does_not_run_if_the_handler_ends_its_job_without_awaiting
                 raise error from cause
 
     q.enqueue()
-    assert (work(q, handler).status, service) == (status, [])
+    assert (work(q, handler).status, service) == (status, ["mail"])
 
 
 def refund_here(service, context):

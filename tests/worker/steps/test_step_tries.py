@@ -426,10 +426,8 @@ def test_a_branch_that_the_handler_has_left_behind_does_not_run_after_the_undoin
             refunding.set()
             effects.append("refund")
 
-        tasks = {name: asyncio.create_task(context.step_async(name, book, name)) for name in names}
-        tasks["flight"].add_done_callback(lambda task: task.cancelled() or task.exception())
         try:
-            await tasks["hotel"]
+            await asyncio.gather(*[context.step_async(name, book, name) for name in names])
         except ConnectionError, Dead:
             await context.step_async("refund", refund)
             raise
