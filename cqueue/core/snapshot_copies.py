@@ -6,13 +6,16 @@ for CPython on x86-64, which a test measures. They are no part of the log format
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from cqueue.core.handlers.idempotency import IdempotencyStore
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants
+
+if TYPE_CHECKING:
+    from collections.abc import Sized
 
 _JOB_BYTES: Final = 210
 """For a job whose block does not fit into the encoder's buffer."""
@@ -53,7 +56,7 @@ def _of_keys(count: int, text_bytes: int) -> int:
 
 
 def _count_records(state: State, keys: IdempotencyStore) -> int:
-    collections = (
+    collections: tuple[Sized, ...] = (
         keys,
         state.jobs.places,
         state.schedules,
