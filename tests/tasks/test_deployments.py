@@ -351,7 +351,12 @@ def test_work_that_was_removed_before_a_wait_hides_no_later_review(shop: Shop, q
 
     shop.deploy(older)
     q.answer(1, "packed", value=True)
-    shop.deploy(lambda: [context().wait_for("packed"), context().patched("review")])
+
+    def newer() -> list[object]:
+        context().optional("count")
+        return [context().wait_for("packed"), context().patched("review")]
+
+    shop.deploy(newer)
     assert q.get(1).result == [True, True]
 
 

@@ -174,14 +174,13 @@
     - {get: [$added], gives: {steps: [{name: approval, value: null}, {name: reject}]}}
     - {stop: []}
 
-- name: A step that is removed from the program stays, and the log names it
+- name: A job is parked before a new step that takes the place of a stored one
   steps:
     - {enqueue: [1, {queue: $queue, type: order}], as: added}
     - {work: {queues: $queue}, types: {order: [{step: [count, 1]}, {step: [charge, 2]}, {dead: later}]}}
     - {redrive: [$added], gives: {status: QUEUED}}
     - {work: {queues: $queue}, types: {order: [{step: [check, 3]}, {step: [charge, 4]}]}}
-    - {get: [$added], gives: {status: CONCLUDED, result: 2, steps: [{name: count}, {name: charge}, {name: check}]}}
-    - {log: [$added], gives: {lines: [{text: count}, {text: charge}, {text: check}, {text: {like: '.\bcount$'}}]}}
+    - {get: [$added], gives: {steps: [{name: count}, {name: charge}], parked: {reason: {like: '\bcheck\b.*\bcount\b'}}}}
 
 - name: A program that no longer fits the steps of a consumer that stores no errors parks the job
   steps:
