@@ -24,6 +24,8 @@ def app_of(queue: str, *, has_approval: bool = True) -> App:
 
     @app.task
     def order(fate: str = "") -> None:
+        if not has_approval:
+            context().optional("approval")
         context().step("charge", lambda: 1)
         if fate:
             raise FATES[fate]("no")

@@ -105,11 +105,19 @@ class Jobs(Compared):
 
     def request(self) -> list[int]:
         """Enqueue the three jobs; a repetition changes nothing while their unique keys are taken."""
-        [result] = self.perform(Enqueue([NewJob("mail", b"1", "work", Options(**each)) for each in self.options]))
+        # A debounce changes their type, after which only a request that shares its key is a repetition.
+        options = [Options(**each, shares_key=self.level == LEVEL and "unique" in each) for each in self.options]
+        [result] = self.perform(Enqueue([NewJob("mail", b"1", "work", each) for each in options]))
         ids: list[int] = result.ids
         return ids
 
     def shown(self, name: Property) -> list[object]:
+        """A property of each job. An update of the payload excuses the steps, but keeps their values."""
+        if name == "steps":
+            return [self.steps(job_id) for job_id in self.ids]
+        return self._shown(name)
+
+    def _shown(self, name: Property) -> list[object]:
         """What a query shows of a property of each job."""
         if name == "on_failure":
             return [self.job(job_id).cleanup.type for job_id in self.ids]
