@@ -42,7 +42,14 @@ class PoolCalls:
         """
 
     def __bool__(self) -> bool:
-        return bool(self._futures) or any(map(self._is_at_work, list(self._pools)))
+        return bool(self._futures) or self._has_results_open()
+
+    def _has_results_open(self) -> bool:
+        return any(map(self._is_at_work, list(self._pools)))
+
+    def has_running(self) -> bool:
+        """Whether a call is unfinished, even if the callbacks of a finished one are still to run."""
+        return not all(call.done() for call in self.unfinished()) or self._has_results_open()
 
     def unfinished(self) -> set[futures.Future[Any]]:
         """The unfinished calls in executors."""

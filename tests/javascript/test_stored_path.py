@@ -61,6 +61,11 @@ STOPPED = {
         ["ship", "refund"],
         "begin ship",
     ),
+    "numbered refund": (
+        'try { await once("ship"); } catch (cause) { await step("refund#17"); throw new Retry("again", { cause }); }',
+        ["ship", "refund#17"],
+        "begin ship",
+    ),
     "return before a wait": ('if (isReplay) return; await step("charge"); await sleep();', ["charge"], "conclude"),
     "return before children": ('if (!isReplay) await context.gather("parts", [{ type: "child" }]);', [], "conclude"),
     "return before a failing step": ('if (!isReplay) await step("ship", 9);', ["ship"], "conclude"),
@@ -227,7 +232,7 @@ def test_the_handler_of_a_dead_letter_may_have_steps_of_its_own(q, run):
     run("""
         const worker = new Worker(undefined, { queues: ["default", "failed"], log });
         await worker.job(async (job, { step }) => {
-          for (const name of job.dead_letter_source ? ["mail", "alert"] : ["charge", "mail"]) await step(name, () => 1);
+          for (const name of job.dead_letter_source ? ["load", "alert"] : ["load", "charge"]) await step(name, () => 1);
           if (!job.dead_letter_source) throw new Dead();
         }).run({ untilEmpty: true });
     """)

@@ -110,9 +110,7 @@ class LiveBranches:
         waiter = Waiter.current()
         if waiter.is_in_own_thread or self._has_cancelled or self._calls.has_cancelled:
             return False
-        if not all(call.done() for call in self._calls.unfinished()) or any(
-            map(threads.is_active, self._threads.copy())
-        ):
+        if self._calls.has_running() or any(map(threads.is_active, self._threads.copy())):
             return False
         tasks = self._tasks_beside([waiter])
         return all(event_loops.awaits_all(task, tasks) for task in tasks - {waiter.task} if not task.done())

@@ -21,8 +21,7 @@ from cqueue.client.models import Job
 from cqueue.client.values.decoders import convert
 from cqueue.step_parts import GATHERED, HANDLED, PATCHED
 from cqueue.worker.outcomes import Parked
-from cqueue.worker.steps.callers import Position
-from cqueue.worker.steps.stored_steps import NEWEST, OLDEST, StoredSteps, listed, part_name
+from cqueue.worker.steps.stored_steps import OLDEST, StoredSteps, listed, part_name
 
 _PARTS: Final = f"{step_parts.suffixes('of_its_step')}*$"
 
@@ -32,6 +31,8 @@ class Repeat(Struct):
 
     after: the newest result that the job had when the step failed.
     steps: the steps that ran while the handler handled the error. They may have undone work, so they are not excused.
+
+    A record is stored only once. So a step that reacts to a later error of that step gets a record of its own.
     """
 
     after: str
@@ -66,14 +67,10 @@ class StoredPath:
 
     def skipped(self) -> list[str]:
         """The stored work that the handler has not come to, and must not skip."""
-        stored = self._stored
-        unreached = stored.unreached()
-        if not unreached:
-            return []
-        is_dead_letter = self._job is not None and self._job.dead_letter_source is not None
-        if is_dead_letter and min(stored.work, key=stored.position_of_work) in unreached:
-            return []  # The handler of a dead-letter queue may be another program, with steps of its own.
-        return self._required(unreached)
+        if self._job is not None and self._job.dead_letter_source is not None:
+            return []  # The handler of a dead-letter queue may be another program, which shares only some steps.
+        unreached = self._stored.unreached()
+        return self._required(unreached) if unreached else []
 
     def unreached_stops(self, *, has_run_a_step: bool, stops_at_results: bool) -> list[str]:
         """If the handler has not come to the wait or failing step at which the job last stopped, what it has skipped.
@@ -111,29 +108,34 @@ class StoredPath:
         stored = self._stored
         names = [name for name in work if not (name in self._excused or name.endswith(PATCHED))]
         names = [name for name in names if stored.position_of_work(name) >= self._repaired_at]
-        for record in stored.results:
-            if record.endswith(HANDLED) and record != HANDLED:
-                names = self._without_work_after_error(names, record)
-        return [name for name in names if not self.is_optional(name)]
+        records = [name for name in stored.results if name.endswith(HANDLED) and name != HANDLED]
+        repeats = {record: _repeat_in(stored.results[record].value) for record in records}
+        reactions = {step for repeat in repeats.values() if repeat for step in repeat.steps}
+        others = [name for name in names if reactions.isdisjoint((name, name_in_code(name)))]
+        excused = {name for record in records for name in self._work_after_error(others, record, repeats[record])}
+        return [name for name in names if name not in excused and not self.is_optional(name)]
 
-    def _without_work_after_error(self, names: list[str], handled: str) -> list[str]:
-        """Leave out what has followed the error of the record `handled`, if the failed step runs again."""
+    def _work_after_error(self, names: list[str], handled: str, repeat: Repeat | None) -> list[str]:
+        """The work that has followed the error of the record `handled`, while the failed step was to run again."""
         stored, failed = self._stored, handled.removesuffix(HANDLED)
         if stored.has_died_of(failed):
-            return names
-        try:
-            repeat = convert(stored.results[handled].value, Repeat)
-        except msgspec.ValidationError:  # An operator has removed the error, or version 2.0 has repeated the step.
-            repeat = Repeat("", [])
-        start = stored.positions.get(repeat.after, OLDEST)
+            return []
+        start = stored.positions.get(repeat.after, OLDEST) if repeat else OLDEST
+        last_repeat = stored.position_of_work(failed)
 
         def has_followed(name: str) -> bool:
-            end: Position = stored.positions[handled]
-            if stored.is_wait(name):
-                end = stored.positions.get(failed, NEWEST)  # A pause before a later repeat undoes nothing, either.
-            return start < stored.position_of_work(name) <= end and name_in_code(name) not in repeat.steps
+            end = last_repeat if repeat or stored.is_wait(name) else stored.positions[handled]
+            return start < stored.position_of_work(name) <= end
 
-        return [name for name in names if not has_followed(name)]
+        return list(filter(has_followed, names))
+
+
+def _repeat_in(value: object) -> Repeat | None:
+    """None if an operator has removed the error, or if version 2.0 has repeated the step."""
+    try:
+        return convert(value, Repeat)
+    except msgspec.ValidationError:
+        return None
 
 
 class OffPath(Parked):
@@ -144,7 +146,7 @@ class OffPath(Parked):
             f"the code would {instead} without reaching its stored steps {listed(names_in_code(skipped))}, so it may"
             " repeat work, skip work, or continue work that it has undone. Roll back, or put the change behind"
             " `patched`, and read changing data in a step. If a step may safely come or go, name it in `optional`. That"
-            " lets the new step run, so a renamed payment is made twice"
+            " lets the new step run, so a renamed payment is made twice, and a refunded order is shipped"
         )
 
 

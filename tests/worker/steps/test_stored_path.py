@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from itertools import count
+from multiprocessing.pool import ThreadPool
 from queue import Queue
+from types import ModuleType
 
 import pytest
 
 from cqueue import Dead, Retry, Throttled
+from tests.support import eventually
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import DAY_S, Effects, worker_of
 
@@ -223,7 +228,9 @@ def test_an_error_that_the_handler_has_overcome_does_not_end_the_job_at_the_next
 
 
 @pytest.mark.parametrize("signal", [Retry, lambda: Throttled(0)])
-@pytest.mark.parametrize(("reaction", "is_parked"), [("pause", False), ("alert", False), ("unlock", True)])
+@pytest.mark.parametrize(
+    ("reaction", "is_parked"), [("pause", False), ("alert", False), ("unlock", True), ("refund#17", True)]
+)
 def test_a_step_is_repeated_after_a_sleep_or_an_optional_step_but_not_after_an_unlock(
     work, effects, signal, reaction, is_parked
 ):
@@ -239,6 +246,24 @@ def test_a_step_is_repeated_after_a_sleep_or_an_optional_step_but_not_after_an_u
     for _ in range(3):
         job = work(handler)
     assert (bool(job.parked), job.is_finished) == (is_parked, not is_parked)
+
+
+@pytest.mark.parametrize("refunds", [False, True])
+def test_a_second_repeat_excuses_the_items_since_the_first_but_no_refund(work, effects, refunds):
+    def handler(_job, context):
+        errors = []
+        for row, failures in (("a", 2), ("b", 1)):
+            try:
+                context.retrying(1).step(row, failing, effects, row, *[OSError()] * failures)
+            except OSError as error:
+                errors.append(error)
+                if refunds and effects.count("a") == 2:
+                    context.step("refund", int)
+        if errors:
+            raise Retry from ExceptionGroup("rows", errors)
+
+    job = work(handler)
+    assert (bool(job.parked), job.is_finished, effects.count("a")) == (refunds, not refunds, 2 if refunds else 3)
 
 
 def test_a_repeat_of_one_item_excuses_the_later_items_but_not_the_earlier_ones(work, effects):
@@ -336,6 +361,30 @@ def test_the_handler_of_dead_letters_may_have_steps_of_its_own(q, work, effects)
     assert work(handler).status == "CONCLUDED"
 
 
+def test_the_handler_of_dead_letters_may_share_the_first_step(q, work, effects):
+    q.configure_queue("default", dead_letter_queue="failed")
+    work(lambda job, context: [doing(effects, "load charge")(job, context), failing(effects, "ship", Dead())])
+    assert work(doing(effects, "load refund"), queues=["failed"]).status == "CONCLUDED"
+    assert effects == ["load", "charge", "ship", "refund"]
+
+
+def test_a_class_that_is_loaded_after_a_later_wait_parks_nothing(work, monkeypatch):
+    module = ModuleType("mailer")
+    module.Refused = type("Refused", (Exception,), {"__module__": "mailer"})
+    loading = partial(monkeypatch.setitem, sys.modules, "mailer", module)
+
+    def handler(_job, context):
+        with suppress(Exception):
+            context.retrying(1).step("greet", failing, [], "greet", module.Refused())
+        context.sleep("pause", DAY_S)
+        loading()
+
+    loading()
+    work(handler)
+    monkeypatch.delitem(sys.modules, "mailer")
+    assert work(handler).status == "CONCLUDED"
+
+
 # -- branches
 
 
@@ -395,6 +444,31 @@ def test_an_idle_thread_does_not_switch_the_rules_off(work, effects):
 
 
 @pytest.mark.parametrize("is_pooled", [False, True])
+def test_a_branch_that_waits_for_a_semaphore_may_still_reach_its_stored_step(work, effects, is_pooled):
+    limit = threading.Semaphore(0)
+
+    def handler(_job, context):
+        def side():
+            with limit:
+                context.step("side", int)
+
+        context.optional("down")
+        thread = threading.Thread(target=side)
+        call = pool.apply_async(side) if is_pooled else thread.start()
+        try:
+            eventually(lambda: limit._cond._waiters)
+            context.step("main", int)
+        finally:
+            limit.release()
+            call.wait() if is_pooled else thread.join()
+
+    work(doing(effects, "side down"))
+    with ThreadPool(1) as pool:
+        assert work(handler).status == "CONCLUDED"
+    pool.join()
+
+
+@pytest.mark.parametrize("is_pooled", [False, True])
 def test_a_thread_may_take_any_time_to_reach_its_stored_step(work, effects, is_pooled):
     def handler(_job, context):
         may_begin = threading.Event()
@@ -439,3 +513,27 @@ def test_a_task_that_waits_with_a_timeout_may_still_reach_its_stored_step(work, 
 
     work(doing(effects, "progress pause"))
     assert work(handler).status == "CONCLUDED"
+
+
+def test_an_old_error_lets_no_task_group_cancel_a_refund(work, effects):
+    async def handler(_job, context):
+        async def hotel():
+            await context.wait_for_async("hotel", DAY_S)
+            await context.step_async("refund", refund)
+
+        async def refund():
+            effects.append("refund")
+
+        async def flight():
+            await context.wait_for_async("flight", DAY_S)
+            raise Dead
+
+        with suppress(OSError):
+            await context.retrying(1).step_async("greet", failing, effects, "greet", OSError())
+        await context.step_async("charge", int)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(hotel())
+            group.create_task(flight())
+
+    work(handler)
+    assert (work(handler).status, effects) == ("DEAD", ["greet", "refund"])

@@ -95,7 +95,7 @@ export class StoredPath {
     if (position <= (stored.results.get(after)?.position ?? -1)) return false;
     const isWait = !stored.isResult(name) && !stored.errors.has(name);
     if (isWait) return position <= (stored.results.get(failed)?.position ?? Infinity); // A wait undoes nothing.
-    return position < stored.position(handled) && !steps.includes(nameInCode(name));
+    return position < stored.position(handled) && !steps.includes(name) && !steps.includes(nameInCode(name));
   }
 
   /** Whether a skipped step was stored well after the start of a slow step that the handler has passed. */
@@ -117,7 +117,7 @@ export function parkedOffPath(instead: string, skipped: readonly string[]): Park
     `the code would ${instead} without reaching its stored steps ${listed(namesInCode(skipped))}, so it may repeat` +
       " work, skip work, or continue work that it has undone. Roll back, or put the change behind `patched`, and read" +
       " changing data in a step. If a step may safely come or go, name it in `optional`. That lets the new step run," +
-      " so a renamed payment is made twice",
+      " so a renamed payment is made twice, and a refunded order is shipped",
   );
 }
 
