@@ -152,8 +152,9 @@ def _names_a_set(kind: Any, seen: set[int]) -> bool:
 
 def _parts_of(kind: Any) -> list[Any]:
     """The types of a record's fields, or the type for which an alias stands."""
-    if hasattr(kind, "model_fields") and isinstance(kind, type):
-        return [field.annotation for field in kind.model_fields.values()]
+    model_fields = getattr(kind, "model_fields", None)
+    if isinstance(model_fields, dict):
+        return [field.annotation for field in model_fields.values()]
     if isinstance(kind, type):
         with suppress(Exception):  # The annotations of a class that makes its own values may be anything.
             return list(get_type_hints(kind, format=annotationlib.Format.FORWARDREF).values())

@@ -108,12 +108,16 @@ class StoredPath:
         stored = self._stored
         names = [name for name in work if not (name in self._excused or name.endswith(PATCHED))]
         names = [name for name in names if stored.position_of_work(name) >= self._repaired_at]
+        excused = self._excused_by_repeats(names)
+        return [name for name in names if name not in excused and not self.is_optional(name)]
+
+    def _excused_by_repeats(self, names: list[str]) -> set[str]:
+        stored = self._stored
         records = [name for name in stored.results if name.endswith(HANDLED) and name != HANDLED]
         repeats = {record: _repeat_in(stored.results[record].value) for record in records}
         reactions = {step for repeat in repeats.values() if repeat for step in repeat.steps}
         others = [name for name in names if reactions.isdisjoint((name, name_in_code(name)))]
-        excused = {name for record in records for name in self._work_after_error(others, record, repeats[record])}
-        return [name for name in names if name not in excused and not self.is_optional(name)]
+        return {name for record in records for name in self._work_after_error(others, record, repeats[record])}
 
     def _work_after_error(self, names: list[str], handled: str, repeat: Repeat | None) -> list[str]:
         """The work that has followed the error of the record `handled`, while the failed step was to run again."""
