@@ -143,7 +143,11 @@ def _abandoned_calls() -> set[futures.Future[Any]]:
 
 def running_call() -> futures.Future[Any] | None:
     """The future of the call that the current thread runs for a `ThreadPoolExecutor`; None in any other thread."""
-    frame: FrameType | None = sys._getframe(1)
+    return call_in(sys._getframe(1))
+
+
+def call_in(frame: FrameType | None) -> futures.Future[Any] | None:
+    """The same for the thread with this innermost frame."""
     while frame is not None:
         if frame.f_code.co_qualname == "_WorkItem.run":
             return getattr(frame.f_locals.get("self"), "future", None)

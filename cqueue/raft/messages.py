@@ -364,6 +364,12 @@ class Workers(TypedDict):
     teams: bytes
 
 
+class Locations(TypedDict):
+    """jobs: the encoded locations of running jobs that the sender has just received, from version 3.0 on."""
+
+    jobs: bytes
+
+
 class MemberReport(TypedDict):
     """A member's `version`, its `applied` index, and the `codes` of its own problems, for the status.
 
@@ -427,6 +433,7 @@ FIELDS: Final[dict[str, type]] = {
     "memory": MemoryReport,
     "archiver_progress": ArchiverProgress,
     "workers": Workers,
+    "locations": Locations,
     "member_report": MemberReport,
 }
 """{the `type` of a message: its fields}. The tests compare what simulated nodes send with this table."""

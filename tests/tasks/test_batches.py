@@ -11,6 +11,7 @@ import pytest
 
 from cqueue import App, Cancelled, Dead, JobFailed, Retry, context
 from cqueue.testing import LocalQueue
+from cqueue.text.error_lines import last_line
 from tests.worker.running import END_S, eventually, running
 
 # Each worker starts a process that keeps its leases, which adds up to too much time for `make test`.
@@ -169,7 +170,7 @@ def test_a_batch_has_a_time_limit(app: App, q: LocalQueue, wording) -> None:
 
     handles = app.enqueue_many(stuck.call(number) for number in range(2))
     q.run_due(app)
-    assert [handle.job().errors[0].error for handle in handles] == wording
+    assert [last_line(handle.job().errors[0].error) for handle in handles] == wording
 
 
 def test_a_function_may_use_up_its_list(app: App, q: LocalQueue) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from cqueue.testing import LocalQueue
+from cqueue.text.error_lines import last_line
 from tests.harness.fixtures import StartCommand
 from tests.harness.processes import Command
 from tests.worker.running import END_S, eventually
@@ -145,7 +146,7 @@ def test_a_forked_process_interrupts_a_sleep(start: Start, q: LocalQueue, wordin
     """With one job at a time, the function runs in the main thread, which a signal reaches."""
     added = q.enqueue(type="sleeps", max_attempts=1)
     worker = start("shop:app", "--max-jobs", "9", "--concurrency", "1", "--cleanup", "600", "--until-empty")
-    assert (worker.wait(END_S), q.get(added).errors[0].error) == (0, wording)
+    assert (worker.wait(END_S), last_line(q.get(added).errors[0].error)) == (0, wording)
 
 
 DATABASE = """

@@ -29,6 +29,7 @@ from cqueue.cli.workers.worker import app_option
 from cqueue.client.explanations import READY, failing_text, why_waiting
 from cqueue.client.job_fields import Job, OpenStep, Step
 from cqueue.client.job_reader import DecodeError, codec_error_in
+from cqueue.client.models import NODES_ATTEMPTS
 from cqueue.client.requests import jobs, queries
 from cqueue.client.values.envelopes import described, described_text, is_envelope
 from cqueue.text.error_lines import failure_id, last_line
@@ -81,6 +82,8 @@ def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     endless = {(step.name,) for step in job.steps if step.has_children} & {wait.names for wait in job.waits}
     waits = [wait for wait in job.waits if wait.names not in endless]
     hidden = _IN_LINES | ({"run_at"} if (job.waiting_for,) in endless else set())
+    if output.for_person() and _may_get_more_attempts(job):
+        hidden |= {"max_attempts"}
     values = {name: value_of(job, name) for name in job.__struct_fields__ if name not in hidden}
     kept = (values | {"status": _state_of(why) if why else job.status}).items()
     always = {"payload", "attempt", "priority"}
@@ -94,6 +97,11 @@ def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     if why and why.failing_child:
         pairs.append(("held up by", failing_text(why.failing_child)))
     return pairs + _attempts_of(job)
+
+
+def _may_get_more_attempts(job: Job) -> bool:
+    """Whether `max_attempts` may be only the nodes' default, which a worker replaces at the job's first failure."""
+    return job.max_attempts == NODES_ATTEMPTS and not job.errors and "max_attempts" not in job.own_values
 
 
 def _progress_of(job: Job) -> Pairs:
@@ -234,7 +242,7 @@ def show(
 
 
 def _decoded(codecs: Codecs, body: bytes, stored: Any) -> tuple[bytes, Any]:
-    """Decode a job, its history or its log, and the JSON of that. Raises `CodecError` if a value cannot be decoded."""
+    """Decode a response about a job, and the JSON of that. Raises `CodecError` if a value cannot be decoded."""
     found = codecs.decode_result(stored)
     if isinstance(found, Job) and (error := codec_error_in(found)):
         raise error
@@ -387,23 +395,43 @@ def _why_of(found: Explanation, job: Job | None) -> str:
 
 @click.command(cls=Command, examples=[("cqueue explain 17", "show why job 17 is not running, and until when")])
 @ids_argument
+@app_option
 @output.header_option
 @read_options
-def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool) -> None:
-    """Explain why jobs are not running.
+def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, codecs: Codecs | None, as_json: bool) -> None:
+    """Explain why jobs are not running, or where in their code they are.
 
     Use - to read IDs from stdin.
     """
     with connect(nodes) as client:
         found = [client.run(with_body(queries.explain(job_id, **freshness))) for job_id in ids]
+        if codecs is not None:
+            found = [_decoded(codecs, body, each) for body, each in found]
         # Fetch the jobs whose explanation names their type, queue, key, limit, step or unread messages.
         needs_job = {*READY, "order", "key_paused", "asleep", "children", "held", "backing_off"}
         named = [each.id for _, each in found if needs_job & set(each.reasons) or each.status in {"DEAD", "CANCELLED"}]
         jobs = {} if as_json else {job_id: client.run(queries.get(job_id, **freshness)) for job_id in named}
-    rows = ((each.id, _state_of(each), _why_of(each, jobs.get(each.id)), each.until) for _, each in found)
+    rows = ((it.id, _state_of(it), _why_of(it, jobs.get(it.id)) + _location_in_row(it), it.until) for _, it in found)
     output.table(
         ("id", "status", "why", "until"), rows, wide="why", json=[body for body, _ in found] if as_json else None
     )
+    if output.for_person() and not as_json:
+        for _, each in found:
+            _print_location(each)
+
+
+def _location_in_row(found: Explanation) -> str:
+    """A pipe gets one line for each job, so the frames follow the reasons there."""
+    if found.location is None or output.for_person():
+        return ""
+    return f"; {found.location.age_seconds:.0f} s ago it was here:\n{described_text(found.location.frames)}"
+
+
+def _print_location(found: Explanation) -> None:
+    if found.location is not None:
+        output.echo(f"\nJob {found.id} was here {found.location.age_seconds:.0f} s ago:")
+        for line in str(described_text(found.location.frames)).split("\n"):
+            output.echo(output.shown(line))
 
 
 @click.command(

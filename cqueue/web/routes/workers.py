@@ -35,9 +35,11 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
 def _check_in(replica: ReplicaClient, environ: Environ) -> Handling[Answer]:
     given, router = check_in.read(environ, replica.decode_body(environ, check_in.CheckInBody)), replica.router
     if router is not None and FORWARDED not in environ:
-        home = router.clusters.of_queue(given.wanted.queues[0])
-        if home != router.clusters.own:
+        clusters = router.clusters
+        home = clusters.of_job(given.located[0].id) if given.located else clusters.of_queue(given.wanted.queues[0])
+        if home != clusters.own:
             raise ForwardRequest(partial(router.ask, home))
-    principal_of(environ).scope_operation(given.wanted)  # refuses queues that the caller may not use
+    if not given.located:
+        principal_of(environ).scope_operation(given.wanted)  # refuses queues that the caller may not use
     data, index = data_of((yield Ask(ipc.CHECK_IN, ipc.encode(given))))
     return Answer(200, check_in.advice_json(environ, data), index)

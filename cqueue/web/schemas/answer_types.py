@@ -105,6 +105,8 @@ _TYPES: Final[dict[str, Any]] = {
     "ExplanationAnswer.parked": fields.ParkedReason,
     "ExplanationAnswer.paused_queues": fields.QueueName,
     "ExplanationAnswer.unset_limit": fields.LimitName,
+    "LocationAnswer.frames": fields.Frames,
+    "LocationAnswer.age_seconds": fields.ShownSeconds,
     "FailingChildAnswer.error": _like(str, None, "order 4711 not found"),
     "ExplanationAnswer.reason": _like(str, "what a job that is asleep certainly waits for", "answer"),
     "JobAnswer.reason": _REASON,

@@ -15,6 +15,7 @@ from cqueue.web.auth.principal import principal_of
 from cqueue.web.schemas import dequeue, fields, parameters
 
 LOAD: Final = "HTTP_CONSUMER_LOAD"
+LOCATED_MAX: Final = 1_000
 _load: Final = re.compile(parameters.LOAD_PATTERN).fullmatch
 
 
@@ -23,6 +24,15 @@ class WaitingBody(Struct, forbid_unknown_fields=True):
 
     queue: fields.QueueName
     type: fields.TypeName
+
+
+class LocatedBody(Struct, forbid_unknown_fields=True):
+    """Where the code of a running job is."""
+
+    id: fields.Id
+    lease_token: fields.LeaseToken
+    frames: fields.Frames
+    held_seconds: fields.RunSeconds
 
 
 class CheckInBody(Struct, forbid_unknown_fields=True):
@@ -35,6 +45,7 @@ class CheckInBody(Struct, forbid_unknown_fields=True):
     left_out: Annotated[
         dict[str, ipc.LeftOut], Meta(max_length=ipc.HEALTH_TYPES_MAX, examples=[{"export": "long_runs"}])
     ] = {}
+    jobs: Annotated[list[LocatedBody], Meta(max_length=LOCATED_MAX)] = []
 
 
 class AdviceAnswer(Struct):
@@ -74,7 +85,8 @@ def read(environ: dict[str, Any], body: CheckInBody) -> ipc.CheckIn:
     health = {kind: each for kind, each in body.health.items() if _may_be_type(kind)}
     left_out = {kind: each for kind, each in body.left_out.items() if _may_be_type(kind)}
     waiting = [(each.queue, each.type) for each in body.waiting]
-    return ipc.CheckIn(load_of(environ), wanted, health, waiting, principal_of(environ).queues, left_out)
+    located = [ipc.Located(it.id, it.lease_token, fields.ms(it.held_seconds), it.frames) for it in body.jobs]
+    return ipc.CheckIn(load_of(environ), wanted, health, waiting, principal_of(environ).queues, left_out, located)
 
 
 def _may_be_type(name: str) -> bool:

@@ -20,8 +20,12 @@ ENDING: Final = 2
 """The worker's process ends on purpose with handlers in it. The keeper reports their jobs afterwards."""
 NO_EXIT_CODE: Final = 256
 
+FRAMES_BYTES_MAX: Final = 6_000
+"""The longest text of frames. The memory for it stays untouched until a handler exceeds its time limit."""
+
 _HEADER_BYTES: Final = 64
-_ROW_BYTES: Final = 15 * 8
+_ARRAYS: Final = 16
+_ROW_BYTES: Final = _ARRAYS * 8 + FRAMES_BYTES_MAX
 
 
 class KeeperNotice(IntEnum):
@@ -74,6 +78,7 @@ class HeldJobs:
     max_attempts: the attempts to store in the job before its failure is reported, or 0.
     may_retry: 1 if the job is retried after it has exceeded its time limit, and otherwise 0.
     runs_once: 1 if a stop of the worker must not hand the job back once it has begun.
+    framed: the lease token of the job whose frames `set_frames` has stored.
     about: the lease token that the notice in `answers` refers to.
     done: the lease token of a job whose handler has returned None, so that the keeper can conclude the job.
     """
@@ -88,14 +93,30 @@ class HeldJobs:
         self.busy_threads = memory[56:_HEADER_BYTES].cast("q")
         self.rows = (len(memory) - _HEADER_BYTES) // _ROW_BYTES
         size = 8 * self.rows
-        arrays = [memory[start : start + size] for start in range(_HEADER_BYTES, len(memory), size)]
+        end = _HEADER_BYTES + _ARRAYS * size
+        arrays = [memory[start : start + size] for start in range(_HEADER_BYTES, end, size)]
+        self._frames = memory[end:]
         self.taken_s, self.due_s, self.limit_s = (array.cast("d") for array in arrays[:3])
         self.ids, self.tokens, self.about, self.done, self.may_retry, self.states, self.answers = (
             array.cast("Q") for array in arrays[3:10]
         )
-        self.ends_at_cancel, self.timed_out, self.used, self.max_attempts, self.runs_once = (
+        self.ends_at_cancel, self.timed_out, self.used, self.max_attempts, self.runs_once, self.framed = (
             array.cast("Q") for array in arrays[10:]
         )
+
+    def set_frames(self, row: int, token: int, frames: str) -> None:
+        """Store where the handler of a job was at its time limit, in case the keeper has to report the job."""
+        self._frames_in(row)[:] = frames.encode().ljust(FRAMES_BYTES_MAX, b"\0")
+        self.framed[row] = token
+
+    def frames_of(self, row: int, token: int) -> str:
+        """What `set_frames` has stored for the job that has this row and this lease token, or ""."""
+        if self.framed[row] != token:
+            return ""
+        return bytes(self._frames_in(row)).rstrip(b"\0").decode(errors="replace")
+
+    def _frames_in(self, row: int) -> memoryview:
+        return self._frames[row * FRAMES_BYTES_MAX : (row + 1) * FRAMES_BYTES_MAX]
 
     def answer(self, row: int, token: int, answer: KeeperNotice) -> None:
         """Leave a notice for the worker about the job that has this row and this lease token."""

@@ -18,6 +18,7 @@ import pytest
 from cqueue import Context, Retry, Worker
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
+from cqueue.text.error_lines import last_line
 from cqueue.worker.engine import time_limits
 from tests.worker.running import eventually, running
 
@@ -56,7 +57,7 @@ def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading
         after = q.enqueue(type="next")
         eventually(lambda: q.get(after.id).result == "next")
         go.set()
-    assert (q.get(hung.id).errors[0].error, q.get(hung.id).result) == (wording, None)
+    assert (last_line(q.get(hung.id).errors[0].error), q.get(hung.id).result) == (wording, None)
     assert told == (["timed_out"] if kind == "thread" else [])
 
 

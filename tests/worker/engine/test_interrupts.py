@@ -12,6 +12,7 @@ import pytest
 
 from cqueue import App, Cancelled, Context, Job, Worker
 from cqueue.testing import LocalQueue
+from cqueue.text.error_lines import last_line
 from cqueue.worker.context import run_of
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.interrupts import interruptible
@@ -45,7 +46,7 @@ def test_a_time_limit_raises_inside_the_function(q: LocalQueue, ready_for_limit:
     first, second = q.enqueue_many([{"type": "slow", "max_attempts": 1}, {"type": "next"}])
     q.run_due(worker)
     assert seen == [("timed_out", "IN_PROGRESS")]
-    assert (q.get(first).errors[0].error, q.get(first).result) == (wording, None)
+    assert (last_line(q.get(first).errors[0].error), q.get(first).result) == (wording, None)
     assert q.result(second) == "done"
 
 
@@ -64,7 +65,7 @@ def test_the_function_of_a_batch_is_interrupted(q: LocalQueue, ready_for_limit: 
     handle = slow.enqueue(1)
     q.run_due(app.worker(interrupt=True, cleanup_s=LONG_S))
     assert handle.status() == "DEAD"
-    assert (handle.job().errors[0].error, ended) == (wording, [[1]])
+    assert (last_line(handle.job().errors[0].error), ended) == (wording, [[1]])
 
 
 def test_a_function_that_finishes_late_is_logged(
@@ -121,7 +122,7 @@ def test_a_job_is_held_until_its_handler_has_ended_and_other_jobs_get_the_slot(
         assert (q.result(second), q.get(first).status) == ("done", "IN_PROGRESS")
         go.set()
         eventually(lambda: q.get(first).status == "DEAD")
-    assert q.get(first).errors[0].error.endswith("0.05 s")
+    assert last_line(q.get(first).errors[0].error).endswith("0.05 s")
     assert caplog.text.count("job_failed") == 1
 
 

@@ -14,6 +14,7 @@ import pytest
 from cqueue import Context, Worker
 from cqueue.client.models import Event, Job
 from cqueue.testing import LocalQueue
+from cqueue.text.error_lines import last_line
 from cqueue.worker.context import run_of
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import Executors
@@ -181,7 +182,7 @@ def test_a_timeout_cancels_an_async_handler(q: LocalQueue, ready_for_limit: thre
     first, second = q.enqueue_many([{"type": "short", "max_attempts": 1}, {"type": "long"}])
     worker.run(until_empty=True)
     job = q.get(first.id)
-    assert (job.status, job.errors[0].error) == ("DEAD", wording)
+    assert (job.status, last_line(job.errors[0].error)) == ("DEAD", wording)
     assert seen == ["timed_out"]
     assert q.get(second.id).result == "in time"
 

@@ -7,6 +7,7 @@ from asyncio import CancelledError, sleep
 import pytest
 
 from cqueue.system.programs import Program
+from cqueue.text.error_lines import last_line
 from cqueue.worker.engine import time_limits
 from cqueue.worker.engine.lease_keeper import BLOCKED
 from tests.worker.timeline import CHECK_INS, DEQUEUES, DONE, EXTENSIONS, STOP, played, stubborn, work
@@ -16,7 +17,7 @@ ALWAYS = {"interrupt": "always"}
 
 
 def errors_of(line, job_id):
-    return [each["error"] for each in line.job(job_id).get("errors", ())]
+    return [last_line(each["error"]) for each in line.job(job_id).get("errors", ())]
 
 
 @pytest.mark.parametrize("kind", [{}, PLAIN], ids=["async", "plain"])

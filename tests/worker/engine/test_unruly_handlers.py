@@ -147,7 +147,7 @@ def test_a_handler_that_catches_its_stop_concludes_no_half_done_job(q, start_com
     half_done = [job.id for job in jobs if len(set(items.get(job.id, ()))) < tolerant.ITEMS]
     repeated = [job.id for job in jobs if job.type == "untouched" and len(items[job.id]) > tolerant.ITEMS]
     assert (len(half_done), repeated, {(job.status, job.attempt) for job in jobs}) == (0, [], {("CONCLUDED", 1)})
-    noted = {job.id for job in jobs if [each.text for each in q.log(job).lines] == [HANDED_BACK]}
+    noted = {job.id for job in jobs if HANDED_BACK in [each.text for each in q.log(job).lines]}
     # On a busy machine, a release may not wait for its line.
     assert set() < noted <= {job.id for job in jobs if job.type != "untouched"}
 

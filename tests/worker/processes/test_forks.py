@@ -9,6 +9,7 @@ from msgspec import Raw
 
 from cqueue import Worker
 from cqueue.errors import Unusable
+from cqueue.text.error_lines import last_line
 from cqueue.worker.processes import heartbeat, held_jobs
 from cqueue.worker.processes.handover import Handover
 from tests.compatibility.matched_texts import BLOCKED, CRASHED
@@ -78,7 +79,7 @@ def test_a_coroutine_that_blocks_for_a_while_restarts_no_neighbour_and_then_runs
     (tmp_path / "go").touch()
     assert q.result(neighbour) == old
     assert q.result(culprit) not in {old, new}
-    assert q.get(culprit).errors[0].error.endswith(BLOCKED)
+    assert last_line(q.get(culprit).errors[0].error).endswith(BLOCKED)
 
 
 def test_the_jobs_of_a_crash_run_alone_while_other_jobs_continue(q, start, tmp_path):

@@ -1,7 +1,7 @@
 /** How all views show a job: the link to its task, its state in words, its duration, and short lists of jobs. */
 
 import { h } from "./dom.js";
-import { described, now, span, typed } from "./format.js";
+import { count, described, now, span, typed } from "./format.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
 import { badge, since, table, wrapped } from "./widgets.js";
@@ -47,6 +47,19 @@ export function duration(job) {
   if (seconds === null) return "–";
   return job.tries?.is_partial ? `at least ${span(seconds)}` : span(seconds);
 }
+
+/** The attempts of a job in a queue that sets none. */
+const NODES_ATTEMPTS = 5;
+
+/** Whether `max_attempts` may be only the nodes' default, which a worker replaces at the job's first failure. */
+export function mayGetMoreAttempts(job) {
+  const hasFailed = Boolean(job.errors) || job.last_error !== undefined;
+  return job.max_attempts === NODES_ATTEMPTS && !hasFailed && !job.own_values?.includes("max_attempts");
+}
+
+/** "2 of 25", or only "1" if the limit is not known yet. */
+export const attemptOf = (job) =>
+  mayGetMoreAttempts(job) ? count(job.attempt) : `${count(job.attempt)} of ${count(job.max_attempts)}`;
 
 /** The node decides whether a job is failing. */
 export const isFailing = (job) => Boolean(job.tries?.failing_since);

@@ -5,7 +5,7 @@ import { chooseThatOf } from "./clusters.js";
 import { fill, h } from "./dom.js";
 import { ago, clock, count, described, many, span, UNTYPED } from "./format.js";
 import { graph } from "./graph.js";
-import { duration, jobLink, stateBadge, taskLink } from "./job-parts.js";
+import { attemptOf, duration, jobLink, stateBadge, taskLink } from "./job-parts.js";
 import { member, parsed } from "./json.js";
 import { keepFresh } from "./live.js";
 import { output } from "./output.js";
@@ -25,7 +25,7 @@ const STEP_WAITS = { answer: "This job waits for the answer ", step_retry: "This
 const REASONS = {
   next: () => "This job is next in line for a consumer that takes its type and tags.",
   behind: ({ ahead }, { type }) => ["This job waits for a consumer that takes the ", typeLink(type), `, with ${many(ahead, "job")} before it.`],
-  workers_busy: ({ busy_with: type, ...why }, job) => ["All workers that take this job are busy", type ? [", mostly with the ", typeLink(type)] : "", ".", busyKey(why, job)],
+  workers_busy: ({ busy_with: type, ...why }, job) => ["All workers that take this job are busy", type ? [", mostly with the ", typeLink(type)] : "", ". Raise their ", h("code", { class: "code" }, "--concurrency"), ", or add workers.", busyKey(why, job)],
   failing_type: () => "Jobs of that type keep failing, so fix their cause first.",
   left_out_long_runs: () => "Workers leave out this job's type, because its long runs fill their share of the slots. The other slots are reserved for quicker types.",
   left_out_slow_failures: () => "Workers leave out this job's type, because its jobs fail slowly and fill their share of the slots.",
@@ -138,6 +138,7 @@ function view({ json: job, text }, { history, why, log, drawTimeline, written },
     job.tries?.step && failingStep(job.tries),
     job.tries?.failed_steps && failedIn(job.tries.failed_steps, job.step_errors),
     explained(why, job, refresh),
+    why.location && located(why.location),
     dependencies,
     drawTimeline({ job: { ...parsed(text), ...listed, tries: job.tries }, history, why }),
     h(
@@ -157,6 +158,10 @@ function view({ json: job, text }, { history, why, log, drawTimeline, written },
     ),
   ];
 }
+
+/** Where the code of a running job was a moment ago. */
+const located = ({ frames, age_seconds: age }) =>
+  card("Where it is", `${span(Math.round(age))} ago`, h("pre", { class: "code frames", tabindex: "0", "aria-label": "Frames" }, described(frames).replace(/^ {2}/gm, "")));
 
 const heldUp = ({ id, type, attempt, error }) =>
   h("p", { class: "callout bad", "data-key": "child" }, "This job is held up by ", jobLink(id), " (", taskLink(type), attempt ? `), attempt ${attempt}: ` : "): ", h("b", { class: "code" }, described(error) || "its worker was lost, or sent no error"));
@@ -261,7 +266,7 @@ function about(job, changes) {
       ["Type", taskLink(job.type), job.type === UNTYPED && h("span", { class: "hint" }, " the default type")],
       consumer && [job.consumer ? "Consumer" : "Last consumer", consumerLink(consumer)],
       ["Priority", count(job.priority)],
-      ["Attempt", `${count(job.attempt)} of ${count(job.max_attempts)}`, job.attempt === 0 && job.waiting_for && h("span", { class: "hint block" }, "a run that ends in a wait uses no attempt")],
+      ["Attempt", attemptOf(job), job.attempt === 0 && job.waiting_for && h("span", { class: "hint block" }, "a run that ends in a wait uses no attempt")],
       ["Created", ...moment(job.created_at)],
       job.run_at && !job.steps?.some((step) => step.has_children && step.name === job.waiting_for) && ["Can run", ...moment(job.run_at)],
       job.lease_expires_at && ["Lease ends", ...moment(job.lease_expires_at)],

@@ -46,7 +46,7 @@ const ERROR_CHARS = [256, 4_096, 65_536];
 /** A client remembers the keys of at least so many jobs that it has leased. For other jobs, it asks a node. */
 const OWNERS_MAX = 30_000;
 const VALUE_FIELDS = ["payload", "result", "value"];
-const TEXT_FIELDS = ["error", "text", "reason", "parked"];
+const TEXT_FIELDS = ["error", "text", "reason", "parked", "frames"];
 /** Fields that are never encoded, and in which a user chooses the names. */
 const READABLE_FIELDS = ["tags", "attributes", "progress"];
 
