@@ -6,13 +6,15 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import Context, ContextVar, copy_context
+from contextvars import Context, ContextVar, Token, copy_context
 from functools import cache, partial
 from types import MethodType
 from typing import Any, Final
 
 _OWN: Final = "cqueue_"
 """How the names of the context variables start that belong to a job."""
+_thread: Final = threading.local()
+"""Has the `context` of all calls in a pool's thread, so that one call can reset what an earlier call has set."""
 
 
 @cache
@@ -71,19 +73,20 @@ def _has_own_interpreters(pool: ThreadPoolExecutor) -> bool:
 
 def _call_for[T](caller: Context, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
     """Call a function with cqueue's variables of `caller`, and with all other variables of this thread."""
-    mixed = Context()  # A variable cannot be removed from the thread's own context.
-    mixed.run(_set_variables, caller, own=True)
-    mixed.run(_set_variables, copy_context(), own=False)
+    if not hasattr(_thread, "context"):
+        _thread.context = Context()  # A variable cannot be removed from the thread's own context.
+        _thread.context.run(_set_variables, copy_context(), own=False)
+    context: Context = _thread.context
+    tokens = context.run(_set_variables, caller, own=True)
     try:
-        return mixed.run(function, *args, **kwargs)
+        return context.run(function, *args, **kwargs)
     finally:
-        _set_variables(mixed, own=False)
+        for token in tokens:
+            context.run(token.var.reset, token)
 
 
-def _set_variables(source: Context, *, own: bool) -> None:
-    for variable, value in source.items():
-        if variable.name.startswith(_OWN) == own:
-            variable.set(value)
+def _set_variables(source: Context, *, own: bool) -> list[Token[Any]]:
+    return [variable.set(value) for variable, value in source.items() if variable.name.startswith(_OWN) == own]
 
 
 def _call_with[T](

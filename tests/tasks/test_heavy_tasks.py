@@ -242,6 +242,11 @@ def test_a_placeholder_in_any_key_of_a_task_is_refused(option, key):
         App().task(name="index", **{option: key})(lambda document_id: document_id)
 
 
+def test_a_limit_may_be_named_after_a_route():
+    route = "GET /repos/{owner}"
+    assert App().task(name="sync", limit_key=route)(lambda page: page).options["limit_key"] == route
+
+
 @pytest.mark.parametrize("key", ["sale 50%", "a%20b", "caf%d0%b9", "10%discount", "100% synced"])
 def test_a_key_may_have_a_percent_sign(key):
     assert App().task(name="index", unique_key=key)(lambda: None).options["unique_key"] == key

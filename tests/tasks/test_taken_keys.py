@@ -69,6 +69,26 @@ def test_next_jobs_of_two_tasks_with_one_key_both_run_once(app, q, key):
     assert [job.type for job in q.iter_jobs(status="CONCLUDED")] == ["order", "bill", "pack"]
 
 
+@pytest.mark.parametrize("way", ["step", "next"])
+def test_a_repeated_start_does_not_run_a_workflow_again_that_has_continued_in_another_task(app, q, way, caplog):
+    finish = app.task(name="finish", unique_key="7", delay_seconds=100)(lambda: None)
+    start = app.task(name="start", unique_key="7")(lambda: context().enqueue_next([finish.call()]))
+
+    @app.task
+    def on_event() -> None:
+        if way == "step":
+            context().step("start", start.enqueue)
+        else:
+            context().enqueue_next([start.call()])
+
+    start.enqueue()
+    q.run_due(app)
+    on_event.enqueue()
+    run_for_minutes(app, q, 3)
+    assert sorted(job.type for job in q.iter_jobs(status="CONCLUDED")) == ["finish", "on_event", "start"]
+    assert "unique_key_shared" not in caplog.text
+
+
 def test_a_message_reaches_a_successor_of_another_task(q, ship):
     assert ship.call().send("note", 1).id == 1
 
@@ -104,3 +124,12 @@ def test_a_correct_call_repairs_a_job_that_is_parked_for_its_arguments(q):
     handle = index.enqueue(7)
     q.run_due(app)
     assert (handle.id, handle.result(0)) == (1, 7)
+
+
+def test_a_worker_parks_a_job_for_its_arguments_below_level_18(monkeypatch, app, q):
+    """Older nodes refuse the field that says so. Without it, the job keeps its arguments."""
+    monkeypatch.setattr("cqueue.worker.engine.reporter.UNFIT_PAYLOAD_LEVEL", 99)
+    index = app.task(name="index", unique_key="7")(lambda document=0: document)
+    q.enqueue({"doc": 7}, type="index", unique_key="7")
+    q.run_due(app)
+    assert (index.enqueue(7).id, q.get(1).payload, q.get(1).parked is None) == (1, {"doc": 7}, False)

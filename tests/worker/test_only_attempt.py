@@ -34,6 +34,11 @@ async def coroutine():
 def batch(items: list[int]): block("batch")
 
 @app.task(max_attempts=1)
+def prepared():
+    context().retrying(3)
+    block("prepared")
+
+@app.task(max_attempts=1)
 def workflow(): context().step("first", block, "workflow")
 
 @app.task(max_attempts=2)
@@ -42,7 +47,7 @@ def retried(): block("retried")
 @app.task(final=Exception)
 def final(): block("final")
 """
-DYING, HANDED_BACK = ("plain", "coroutine", "batch"), ("workflow", "retried", "final")
+DYING, HANDED_BACK = ("plain", "coroutine", "batch", "prepared"), ("workflow", "retried", "final")
 
 
 @pytest.mark.parametrize(

@@ -577,9 +577,9 @@ class OperationGenerator:
             pause_ms = rng.choice((50, 400))
             return ops.Held(job_id, token, used=self._used(), pause_ms=pause_ms, pauses_queue=self._chance(0.2))
         if self._with_children and self._chance(0.3):
-            return ops.Held(
-                job_id, token, rng.choice(delays_ms), used=self._used(), parked=rng.choice(("x", "x", "yy"))
-            )
+            held = ops.Held(job_id, token, rng.choice(delays_ms), used=self._used())
+            reason = rng.choice(("x", "x", "yy"))
+            return replace(held, parked=reason, has_unfit_payload=reason == "x")
         if self._chance(0.6):
             return ops.Held(job_id, token, rng.choice(delays_ms), rng.choice(("", "", *STEPS)), used=self._used())
         groups = [tuple(dict.fromkeys(rng.sample(STEPS, rng.choice((1, 2))))) for _ in range(rng.choice((1, 2)))]

@@ -21,8 +21,8 @@ _JITTER_PERCENT: Final = 50
 def park(state: State, job: Job, held: Held) -> None:
     """Return a leased job to its queue as parked. Its history gets the reason only if that reason is new."""
     before = job.with_details().parking
-    parking = Parking(held.parked, state.now_ms if before is None else before.since_ms)
-    why = None if parking == before else f"parked: {held.parked}"
+    parking = Parking(held.parked, state.now_ms if before is None else before.since_ms, held.has_unfit_payload)
+    why = None if before is not None and before.reason == held.parked else f"parked: {held.parked}"
     transitions.requeue(state, job, "release_later", _delay_ms(state, job, parking, held), why, parking=parking)
 
 

@@ -89,6 +89,7 @@ class ReleaseBody(EndBody):
     pause_seconds: fields.SecondsAboveZero | UnsetType = UNSET
     pause_queue: fields.Flag = False
     parked: fields.ParkedReason | UnsetType = UNSET
+    unfit_payload: fields.Flag = False
     answers_read: Annotated[list[ReadBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
 
 
@@ -228,10 +229,13 @@ def _parked(job_id: int, body: ReleaseBody, array: str | None, position: int) ->
     if has_wait or has_pause or not body.begun:
         why = "cannot be combined with a wait (`wait_for`, `waits`), a pause or `begun`; omit those fields"
         raise request_body.invalid_field(f"{place(position, array)}/parked", why)
-    return Held(job_id, _token(body), fields.delay_ms(body.delay_seconds), used=_used(body), parked=body.parked or "")
+    item = Held(job_id, _token(body), fields.delay_ms(body.delay_seconds), used=_used(body))
+    return msgspec.structs.replace(item, parked=body.parked or "", has_unfit_payload=body.unfit_payload)
 
 
 def _released(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
+    if body.unfit_payload:
+        raise request_body.invalid_field(f"{place(position, array)}/unfit_payload", "this field requires `parked`")
     has_wait = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET)
     used = _used(body)
     if body.pause_seconds is not UNSET or body.pause_queue:

@@ -61,8 +61,13 @@ class Pool(ThreadPoolExecutor): ...
 executor = Pool(1, initializer=calls.set, initargs=[0])
 pool = cache(lambda: ThreadPool(1, calls.set, [0]))
 
+tokens = []
+
 def look():
-    calls.set(calls.get() + 1)
+    count = calls.get()
+    if tokens:
+        calls.reset(tokens.pop())
+    tokens.append(calls.set(count + 1))
     return context().step("look", lambda: [context().job.id, calls.get()])
 
 @app.task(max_attempts=1)

@@ -4,7 +4,7 @@ import pytest
 
 from cqueue.core.types.feature_level import V2_0, fingerprint
 from cqueue.core.types.jobs import Options, Unique
-from cqueue.core.types.operations import Enqueue, Held, NewJob, Progress, Release, Report
+from cqueue.core.types.operations import Conclusion, Enqueue, Held, NewJob, Progress, Release, Report, Spawn, Spawning
 from cqueue.core.types.results import Enqueued
 
 pytestmark = pytest.mark.usefixtures("soundness")
@@ -23,12 +23,12 @@ def send(queue, *calls):
     return result
 
 
-def given_a_parked_job(queue, *, has_step=False, **options):
+def given_a_parked_job(queue, *, has_step=False, is_unfit=True, **options):
     send(queue, call("ship", **options))
     [job] = queue.dequeue()
     if has_step:
         queue.perform(Progress([Report(job.id, job.lease_token, steps=(("pay", b"1"),))]))
-    queue.perform(Release([Held(job.id, job.lease_token, parked="unknown argument")]))
+    queue.perform(Release([Held(job.id, job.lease_token, parked="unknown argument", has_unfit_payload=is_unfit)]))
 
 
 @pytest.mark.parametrize("held", [KEY, QUEUED, WINDOW])
@@ -83,6 +83,22 @@ def test_a_parked_job_stays_as_it_is(queue, has_step, new):
     assert (send(queue, new).replaced, queue.status(1)) == ([], "SCHEDULED")
 
 
+def test_a_job_that_is_parked_for_another_reason_keeps_its_arguments(queue):
+    given_a_parked_job(queue, is_unfit=False)
+    assert send(queue, call("ship", b"2", order_key="other")) == Enqueued([1], [0])
+
+
+def test_a_repeated_start_is_a_duplicate_of_the_job_in_which_its_workflow_has_continued(queue):
+    send(queue, call("start"))
+    for kind in ("middle", "end"):
+        [job] = queue.dequeue()
+        conclusion = Conclusion(job.id, job.lease_token)
+        queue.perform(Spawn([Spawning(job.id, job.lease_token, [call(kind)], conclusion=conclusion)]))
+    queue.restart()
+    assert send(queue, call("start")) == Enqueued([3], [0])
+    assert send(queue, call("ship")).code == "unique_key_taken"
+
+
 def test_a_call_that_a_parked_job_cannot_take_is_refused_instead_of_dropped(queue):
     given_a_parked_job(queue)
     assert send(queue, call("ship", b"2", order_key="other")).code == "unique_key_taken"
@@ -90,5 +106,5 @@ def test_a_call_that_a_parked_job_cannot_take_is_refused_instead_of_dropped(queu
 
 def test_the_older_rules_drop_both_calls(queue):
     queue.level = V2_0
-    given_a_parked_job(queue)
+    given_a_parked_job(queue, is_unfit=False)
     assert send(queue, call("invoice"), call("ship", b"2")) == Enqueued([1, 1], [0, 1], [], {0: "ship"})

@@ -52,7 +52,8 @@ def _options(options: Options):
 def _held(held: ops.Held):
     lease = held.id, held.lease_token
     if held.parked:
-        return ops.Held(*lease, held.delay_ms, used=held.used, parked=held.parked[:200])
+        parked = {"parked": held.parked[:200], "has_unfit_payload": held.has_unfit_payload}
+        return ops.Held(*lease, held.delay_ms, used=held.used, **parked)
     if held.pause_ms:
         return ops.Held(*lease, used=held.used, pause_ms=held.pause_ms, pauses_queue=held.pauses_queue)
     if held.is_unbegun:

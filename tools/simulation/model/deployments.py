@@ -22,9 +22,10 @@ def park(state: State, job: Record, item: Held) -> None:
     wait_ms = min(delay_ms(backoff, job["id"], job["lease_token"]), constants.PARKED_MS_MAX)
     for wait in job["waits"]:
         wait_ms = min(wait_ms, wait.ends_ms - state.now_ms)
+    parking = Parking(item.parked, before.since_ms, item.has_unfit_payload)
     why = None if before.reason == item.parked else f"parked: {item.parked}"
     state.wait_again(job, "release_later", "SCHEDULED", why, wait_ms=max(wait_ms, 1))
-    job["parking"] = Parking(item.parked, before.since_ms) if job["status"] == "SCHEDULED" else None
+    job["parking"] = parking if job["status"] == "SCHEDULED" else None
 
 
 def take_defaults(state: State, job: Record, defaults: Options) -> None:

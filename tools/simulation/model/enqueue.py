@@ -204,12 +204,14 @@ def may_be_dropped(state: State, news: list[NewJob], ids: list[int], position: i
         return True
     if ids[position] > state.last_job_id:
         return news[ids.index(ids[position])].type == new.type
-    return holder is None or holder["type"] == new.type
+    return holder is None or new.type in {holder["type"], holder["first_type"]}
 
 
 def as_repair(state: State, new: NewJob, holder: Record | None) -> NewJob:
-    """A duplicate as a debounce, if it has other arguments for a parked job of its type."""
+    """A duplicate as a debounce, if it has other arguments for a job of its type that is parked for its own."""
     if state.rules < V3_0 or holder is None or debounces(new) or not is_parked(holder):
+        return new
+    if not holder["parking"].has_unfit_payload:
         return new
     if not is_replaceable(holder, new.queue) or holder["type"] != new.type or holder["payload"] == new.payload:
         return new
@@ -346,6 +348,7 @@ def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *,
         **dict.fromkeys(COUNTERS_AND_TIMES, 0),
         **properties(state, new),
         "id": state.last_job_id,
+        "first_type": "",
         "queue": new.queue,
         "created_ms": state.now_ms,
         "created_index": state.index,

@@ -81,6 +81,7 @@ CHANGEABLE: Final = (
     "output_bytes",
     "parking",
     "creator_id",
+    "first_type",
     "successor_id",
 )
 """The job fields that can change after a dequeue. A repeated dequeue response shows their current values."""

@@ -13,7 +13,7 @@ from cqueue.core.lifecycle.eviction import FULL, MARGIN
 from cqueue.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3, V1_4, V1_6, V2_0
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3, V1_4, V1_6, V2_0, V3_0
 from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -551,6 +551,8 @@ def hand_over(state: State, job: Record, successor: Record) -> None:
     steps.move_unread(job, successor)
     if state.rules >= V1_6:
         job["successor_id"] = successor["id"]
+    if state.rules >= V3_0:
+        successor["first_type"] = job["first_type"] or job["type"]
 
 
 def add_children(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
