@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Sent
+from cqueue.client.requests.inherited_tags import check_outgoing
 from cqueue.client.requests.jobs import enqueue
 from cqueue.client.requests.minimal import MINIMAL
 from cqueue.client.requests.options import WhichJob, id_of
@@ -39,6 +40,7 @@ def send(
     if queue is not None and unique_key is None:
         raise TypeError("queue: this argument requires unique_key")
     check_value(value)
+    check_outgoing(value)
     fields = {"name": name, "value": value, "message_id": id_or_random(message_id)}
     if job is not None:
         target = path("jobs", id_of(job), "answer")

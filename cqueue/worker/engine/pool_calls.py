@@ -37,7 +37,7 @@ def watch_handlers() -> None:
 
 
 def _check_new_job(job: object) -> None:
-    """End the current attempt if a job that it adds contains the placeholder of a text that was not saved."""
+    """End the current attempt if it sends the placeholder of an unsaved text in a job, message or answer."""
     attempt = caller.get(None)
     steps = None if attempt is None else attempt.run.steps
     if steps is not None and steps.unsaved.printed and not steps.flow.is_over:

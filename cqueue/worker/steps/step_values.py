@@ -12,7 +12,7 @@ from cqueue.client.models import Job
 from cqueue.client.values.lost_fields import lost_fields
 from cqueue.client.values.model_classes import CLASS_KEY, is_api_model
 from cqueue.client.values.round_trip import field_of, warn_of_losses
-from cqueue.client.values.stable_sets import with_stable_sets
+from cqueue.client.values.stable_sets import in_stable_order
 from cqueue.client.values.values import decoder_of, encode, has_classes, well_formed
 from cqueue.worker.outcomes import Dead, Parked, summary_of
 from cqueue.worker.step_errors import printing
@@ -91,7 +91,7 @@ class StepValues:
         if request_id and is_api_model(type(converted)):
             cast("Any", converted)._request_id = request_id
         self.note_lost_fields(name, value, converted)
-        return cast("T", with_stable_sets(converted, kind))
+        return cast("T", in_stable_order(converted))
 
     def _end_at_unfit(self, name: str, error: Exception, *, is_answer: bool) -> BaseException:
         other_way = "replace the answer" if is_answer else "redrive the job from this step, which repeats later steps"

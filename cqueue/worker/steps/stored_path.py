@@ -126,9 +126,10 @@ class StoredPath:
             return []
         start = stored.positions.get(repeat.after, OLDEST) if repeat else OLDEST
         last_repeat = stored.position_of_work(failed)
+        is_repeated = repeat is not None and stored.is_known(failed)  # New code may have lost the step.
 
         def has_followed(name: str) -> bool:
-            end = last_repeat if repeat or stored.is_wait(name) else stored.positions[handled]
+            end = last_repeat if is_repeated or stored.is_wait(name) else stored.positions[handled]
             return start < stored.position_of_work(name) <= end
 
         return list(filter(has_followed, names))

@@ -150,6 +150,12 @@ def test_a_result_entered_by_hand_matters_only_before_a_new_step(q, findings_of,
     assert len(findings_of(code)) == count
 
 
+def test_a_return_before_the_first_step_is_found_while_that_step_fails(q, findings_of):
+    q.enqueue(type="order", backoff={"seconds": 3_600})
+    q.run_due(app_of(lambda: context().step("charge", throw, OSError())))
+    assert [kind for kind, _ in findings_of(lambda: None)] == ["harmed"]
+
+
 def test_a_job_without_stored_work_is_not_run_but_its_arguments_are_read(q, findings_of, wording):
     calls = []
     q.enqueue({"cents": "many"}, type="order", backoff={"seconds": 3_600})

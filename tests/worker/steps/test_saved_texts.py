@@ -302,8 +302,10 @@ def test_a_step_that_only_logs_a_text_that_was_not_saved_does_its_work(q, caplog
         lambda text, notify: context().gather("tell", [notify.call(text)]),
         lambda text, _: context().gather("tell", [{"payload": text}]),
         lambda text, notify: context().enqueue_next([notify.call(text)]),
+        lambda text, notify: notify.using(unique_key="7").call("").send("url", text).id,
+        lambda text, notify: notify.app.client.answer(1, "url", text).id,
     ],
-    ids=["step", "nested", "name", "task", "client", "child", "plain child", "next job"],
+    ids=["step", "nested", "name", "task", "client", "child", "plain child", "next job", "message", "answer"],
 )
 @pytest.mark.parametrize("name", ["advice", "token"])
 def test_a_string_with_a_placeholder_parks_the_job_before_it_is_passed_on(q, use, name):

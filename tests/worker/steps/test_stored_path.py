@@ -16,6 +16,7 @@ from types import ModuleType
 import pytest
 
 from cqueue import Dead, Retry, Throttled
+from cqueue.worker.context import run_of
 from tests.support import eventually
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import DAY_S, Effects, worker_of
@@ -359,6 +360,33 @@ def test_the_handler_of_dead_letters_may_have_steps_of_its_own(q, work, effects)
     assert job.waiting_for == "paid"
     q.redrive(1)
     assert work(handler).status == "CONCLUDED"
+
+
+def test_a_repeat_of_a_step_that_new_code_has_lost_excuses_no_later_work(work, effects):
+    def first(_job, context):
+        try:
+            context.retrying(1).step("lookup", failing, effects, "lookup", OSError())
+        except OSError as error:
+            failure = error
+        context.step("note", int)
+        if "lookup" in effects:
+            raise Retry(in_seconds=DAY_S / 2) from failure
+
+    work(first)
+    work(doing(effects, "note pay pause"))
+    assert work(doing(effects, "note charge pause")).parked
+    assert effects == ["lookup", "pay"]
+
+
+def test_a_job_that_no_framework_retries_dies_of_its_own_error(work):
+    def handler(_job, context):
+        run_of(context).forbid_retries()
+        try:
+            raise ValueError("bad row")
+        finally:
+            context.step("unlock", int)
+
+    assert "is not retried" not in work(handler).errors[0].error
 
 
 def test_the_handler_of_dead_letters_may_share_the_first_step(q, work, effects):
