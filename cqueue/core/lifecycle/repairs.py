@@ -19,6 +19,13 @@ def excuse_steps(state: State, job: Job) -> None:
         set_steps(job.details, steps, tuple([replace(wait, is_excused=True) for wait in job.details.waits]))
 
 
+def note_rewind(state: State, job: Job) -> None:
+    """Record a rewind, by which a worker tells a forgotten step from one whose result has never reached the job."""
+    if state.rules.repairs_excuse_steps:
+        details = job.with_details()
+        details.rewound_ms = max(state.now_ms, details.rewound_ms + 1)
+
+
 def excuse_steps_of_dead_letter(state: State, job: Job) -> None:
     """Excuse what a dead letter has stored in its dead-letter queue, whose consumers run another program."""
     if not state.rules.repairs_excuse_steps:

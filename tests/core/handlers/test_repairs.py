@@ -82,3 +82,15 @@ def test_a_dead_letter_that_returns_may_skip_what_its_other_handler_has_stored(l
     queue.release(1)
     queue.redrive(1)
     assert excused(queue) == names
+
+
+def test_each_rewind_has_a_later_time_from_feature_level_18_on() -> None:
+    queue, older = sleeping(), sleeping(V2_0)
+    queue.update(1, payload=b"2")
+    assert queue.details(1).rewound_ms == 0
+    queue.update(1, from_step="ship")
+    first_ms = queue.details(1).rewound_ms
+    queue.settle(Redrive([1], from_step="charge"))
+    queue.restart()
+    older.update(1, from_step="ship")
+    assert (0 < first_ms < queue.details(1).rewound_ms, older.details(1).rewound_ms) == (True, 0)

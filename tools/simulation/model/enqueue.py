@@ -53,6 +53,7 @@ COUNTERS_AND_TIMES: Final = (
     "lost_leases",
     "retry_ms",
     "successor_id",
+    "rewound_ms",
 )
 """Fields that are 0 in a new job."""
 OPTIONS: Final = ("priority", "payload", "tags", "max_attempts", "lease_ms", "backoff")

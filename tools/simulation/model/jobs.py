@@ -83,6 +83,7 @@ CHANGEABLE: Final = (
     "creator_id",
     "first_type",
     "successor_id",
+    "rewound_ms",
 )
 """The job fields that can change after a dequeue. A repeated dequeue response shows their current values."""
 

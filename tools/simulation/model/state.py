@@ -494,6 +494,8 @@ class State(Records):
         """Make a job restart at the step `first`, and plan to drop the child jobs of the forgotten steps."""
         before = children.ids_of(job)
         steps.forget_steps(job, first, self.rules, drop_answers=drop_answers)
+        if self.rules >= V3_0:
+            job["rewound_ms"] = max(self.now_ms, job["rewound_ms"] + 1)
         children.plan(
             self,
             cleanups.drop_action(self, job),

@@ -11,7 +11,7 @@ import { suggestions } from "./suggestions.js";
 import { field, openDialog, toast } from "./widgets.js";
 
 /** Fields of a job that an enqueue does not take. Others without a field in the form are shown as JSON. */
-const STATE = new Set(["id", "status", "payload", "created_at", "attempt", "lease_token", "lease_expires_at", "consumer", "finished_at", "result", "run_at", "slot_at", "expires_at", "cancel_requested", "progress", "errors", "steps", "step_errors", "waits", "uncounted_attempts", "waiting_for", "dead_letter_source", "last_error", "cancelled_dependents", "parent_id", "payload_updated", "enqueued", "cleanup_id", "cleanup_of", "parked", "own_values", "skipped_children", "repeated_answers", "given_up_by", "kept_answers", "started_at", "reason", "tries", "successor_id", "excused_steps"]);
+const STATE = new Set(["id", "status", "payload", "created_at", "attempt", "lease_token", "lease_expires_at", "consumer", "finished_at", "result", "run_at", "slot_at", "expires_at", "cancel_requested", "progress", "errors", "steps", "step_errors", "waits", "uncounted_attempts", "waiting_for", "dead_letter_source", "last_error", "cancelled_dependents", "parent_id", "payload_updated", "enqueued", "cleanup_id", "cleanup_of", "parked", "own_values", "skipped_children", "repeated_answers", "given_up_by", "kept_answers", "started_at", "reason", "tries", "successor_id", "excused_steps", "rewound_at"]);
 const IN_FORM = new Set(["queue", "type", "priority", "max_attempts", "tags", "unique_key", "order_key"]);
 
 /** A button that opens the form; nothing if the caller may not enqueue. given: fields of an enqueue; payload: JSON text. */
