@@ -1,4 +1,4 @@
-"""The tables for tasks that are stored in the transaction which enqueues them: see `cqueue.django.outbox`."""
+"""The tables of the outbox, which `cqueue.django.outbox` uses, and the table of transaction steps."""
 
 from __future__ import annotations
 
@@ -44,6 +44,24 @@ class OutboxPosition(models.Model):  # type: ignore[misc] # as above
 
     def __str__(self) -> str:
         return f"{self.marker}"
+
+
+class TransactionRecord(models.Model):  # type: ignore[misc] # as above
+    """The outcome of a transaction step. `cqueue.tasks.transactions.records` explains the columns."""
+
+    id = models.CharField(max_length=80, primary_key=True)
+    lease_token = models.BigIntegerField()
+    check_at = models.BigIntegerField(db_index=True)
+    result = models.TextField(null=True)  # noqa: DJ001 - NULL if the step has failed
+
+    class Meta:
+        """The table has the same name as with SQLAlchemy, and no permissions in the admin."""
+
+        db_table = "cqueue_transactions"
+        default_permissions: ClassVar = ()
+
+    def __str__(self) -> str:
+        return f"{self.id}"
 
 
 def _load_as_new_row(instance: Outbox, using: str, *, raw: bool, **_: object) -> None:

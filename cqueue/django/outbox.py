@@ -6,35 +6,19 @@ added, so that the search for the task's own job can start there.
 
 from __future__ import annotations
 
-import os
-import threading
-import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any
 
 import msgspec
 from django.db import Error, connections, transaction
 
-from cqueue import logs, system
 from cqueue.client.models import Job
 from cqueue.client.requests.request import cursor_after
-from cqueue.client.sync_client import Client
 from cqueue.django.models import Outbox, OutboxPosition
-from cqueue.errors import CqueueError
-from cqueue.forking import fork
-from cqueue.relay import Mover, PostgreSQL
-from cqueue.relay.database import CREATED_AS_TEXT, Blocked
-from cqueue.relay.mover import QUEUE_DEFAULT
-from cqueue.relay.postgresql import NOTIFY, check_row_security, listen, remedy_for, turn_limit, wait_for_rows
-from cqueue.worker import preloading
-from cqueue.worker.processes import importing
-
-log = logs.of(__name__)
-
-PAUSE_S: Final = 1.0
-"""The pause before the relay tries again after an error of the database or the nodes, or after its death."""
+from cqueue.relay import PostgreSQL
+from cqueue.relay.database import CREATED_AS_TEXT, Database
+from cqueue.relay.postgresql import NOTIFY, check_row_security, listen, turn_limit, wait_for_rows
 
 
 class DjangoDatabase:
@@ -47,11 +31,10 @@ class DjangoDatabase:
         self.lock = " FOR UPDATE SKIP LOCKED" if self._is_locking else ""
         self.text = "job"
         self.created = CREATED_AS_TEXT
-        if connections[alias].vendor == "postgresql":
+        self.dialect: str = connections[alias].vendor
+        self._has_to_listen = self.dialect == "postgresql"
+        if self.dialect == "postgresql":
             self.created = PostgreSQL.created
-            connections[alias].ensure_connection()
-            with connections[alias].wrap_database_errors:
-                listen(connections[alias].connection)
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
         """Run an SQL statement, and return its cursor."""
@@ -91,10 +74,14 @@ class DjangoDatabase:
         return bool(OutboxPosition.objects.using(self._alias).get_or_create(pk=1)[1])
 
     def wait(self) -> None:
-        """Wait until it is time to check for new rows."""
+        """Wait until it is time to check for new rows. With PostgreSQL, the first call only begins to listen."""
         connection = connections[self._alias]
         with connection.wrap_database_errors:
-            wait_for_rows(connection.connection)
+            if self._has_to_listen:
+                self._has_to_listen = False
+                listen(connection.connection)
+            else:
+                wait_for_rows(connection.connection)
 
 
 def store(jobs: Iterable[bytes], alias: str, result_id: str | None) -> None:
@@ -126,71 +113,18 @@ def find(result_id: str, alias: str) -> tuple[Job, str | None] | None:
     return msgspec.convert(msgspec.json.decode(row.job) | fields, Job, strict=False), row.error
 
 
-def move_all(client: Client, alias: str, queue: str = QUEUE_DEFAULT) -> bool:
-    """Move all rows of the outbox to the queue, except those whose queues are full. Returns whether any was moved."""
-    mover = Mover(DjangoDatabase(alias), client, queue)
-    before = cursor_after_last(alias)
-    try:
-        while mover.move():
-            pass
-    except CqueueError as error:
-        error.detail = _with_remedy(error, queue)
-        error.args = (error.detail,)
-        raise
-    return cursor_after_last(alias) != before
+class DjangoSource:
+    """Connects a worker's relay to one of Django's databases, through the connection of the calling thread."""
 
+    errors = (Error,)
 
-def _with_remedy(error: CqueueError, queue: str) -> str:
-    """The detail of a relay's error. If a token lacks the queue of a row, the row only waits, and no error arrives."""
-    if error.code != "insufficient_scope":
-        return error.detail
-    return (
-        f"{error.detail}. The relay records its progress in the queue {queue}, where its token needs the roles "
-        "producer, viewer and operator. If the token does not allow that queue, set the option outbox_queue"
-    )
+    def __init__(self, alias: str) -> None:
+        self._alias = alias
 
+    def use[T](self, work: Callable[[Database], T]) -> T:
+        """Call `work` with the connection, and return its result."""
+        return work(DjangoDatabase(self._alias))
 
-def start_relay(client: Client, alias: str, queue: str = QUEUE_DEFAULT) -> None:
-    """Start the relay in a child that dies with this process. The relay may safely be killed at any moment.
-
-    The relay is a thread on Windows, which cannot fork, and in a worker without preloading, which forks no application.
-    """
-    run = partial(relay, client, alias, queue)
-
-    def keep_up() -> NoReturn:
-        drop_inherited_connections()
-        while True:
-            os.waitpid(fork(run, ignore_interrupt=True), 0)
-            time.sleep(PAUSE_S)
-
-    def keep_up_in_thread() -> NoReturn:
-        while True:
-            try:
-                run()
-            except Exception:
-                log.exception("process_failed")
-            connections.close_all()  # those of this thread
-            time.sleep(PAUSE_S)
-
-    if system.IS_UNIX and importing.parent is None:
-        drop_inherited_connections = preloading.prepare_databases()
-        fork(keep_up, ignore_interrupt=True)
-    else:
-        threading.Thread(target=keep_up_in_thread, name="cqueue-relay", daemon=True).start()
-
-
-def relay(client: Client, alias: str, queue: str = QUEUE_DEFAULT) -> int:
-    """Move rows from the outbox table to the queue for ever, and retry after errors of the database or the nodes."""
-    while True:
-        try:
-            database = DjangoDatabase(alias)
-            mover = Mover(database, client, queue)
-            while True:
-                if not mover.move():
-                    database.wait()
-        except (Error, Blocked) as error:
-            log.warning("database_failed", error=remedy_for(error.__cause__ or error) or str(error))
-            connections[alias].close()
-        except CqueueError as error:  # also a refused token, as the worker has no other relay
-            log.warning("sending_failed", code=error.code, error=_with_remedy(error, queue))
-        time.sleep(PAUSE_S)
+    def disconnect(self) -> None:
+        """Close the connection."""
+        connections[self._alias].close()

@@ -1,7 +1,8 @@
 """The relay: moves the rows of an outbox table to the queue as jobs.
 
     mover       sends the rows, and decides which rows have arrived
-    database    what the mover needs from a database; `postgresql`, `sqlite` and `cqueue.django.outbox` provide it
+    database    what the mover needs from a database; `postgresql`, `sqlite`, `sqlalchemy` and Django's app provide it
+    in_worker   runs the relay inside a worker
     metrics     counts the rows for Prometheus
 
 docs/frameworks/transactions.md is the guide.

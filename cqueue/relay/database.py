@@ -20,16 +20,31 @@ RESTORE_POSITION: Final = (
 CREATED_AS_TEXT: Final = "CAST(created_at AS CHAR)"
 """`Database.created` for SQLite and MySQL."""
 CREATE_TABLES: Final = "create the tables with the SQL that `cqueue relay --print-schema` prints"
+CREATE_TABLES_FROM_METADATA: Final = (
+    "call `cqueue.sqlalchemy.add_tables(Base.metadata)` beside your models, and create the tables with Alembic or"
+    " `create_all`"
+)
 
 
 class Blocked(Exception):
     """The database keeps the relay from its rows until an operator acts. The message names the cause and the remedy."""
 
 
-class Database(Protocol):
+class Statements(Protocol):
+    """A connection that runs SQL."""
+
+    @property
+    def dialect(self) -> str:
+        """The kind of the database, such as `postgresql` or `sqlite`."""
+
+    def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
+        """Run a statement, with `%s` for each parameter; returns a cursor."""
+
+
+class Database(Statements, Protocol):
     """The database interface of a relay. A turn is one round of reading rows, enqueueing them and deleting them.
 
-    `cqueue.django.outbox` implements the interface over a Django connection.
+    `cqueue.django.outbox` implements the interface over a Django connection, and `sqlalchemy` over an engine.
     """
 
     text: str
@@ -38,9 +53,6 @@ class Database(Protocol):
     """The SQL expression that reads `created_at` as a text that does not depend on the driver or the time zone."""
     lock: str
     """The locking clause for the first SELECT of a turn, which then finds no row while another relay holds the lock."""
-
-    def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        """Run a statement, with `%s` for each parameter; returns a cursor."""
 
     def check_access(self) -> bool:
         """Raise `Blocked` if the database silently hides all rows. Returns False if it may hide some rows."""
@@ -59,6 +71,14 @@ class Database(Protocol):
 
     def wait(self) -> None:
         """Wait for new rows, up to `POLL_S`."""
+
+
+def has_table(database: Statements, name: str) -> bool:
+    """Whether PostgreSQL or SQLite has this table."""
+    query = "SELECT 1 FROM sqlite_master WHERE name = %s"
+    if database.dialect == "postgresql":
+        query = "SELECT 1 WHERE to_regclass(%s) IS NOT NULL"
+    return database.execute(query, (name,)).fetchone() is not None
 
 
 def has_creation_times(database: Database) -> bool:

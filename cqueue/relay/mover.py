@@ -29,6 +29,7 @@ import msgspec
 from msgspec import Struct
 
 from cqueue import logs
+from cqueue.client.clusters import IDS_EACH
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
 from cqueue.client.requests import jobs as requests
@@ -76,6 +77,7 @@ _OF_ONE_QUEUE: Final = frozenset((_FULL, "insufficient_scope", "too_many_queues"
 """The error codes after which the rows of one queue wait, as for a full queue, while other rows are moved."""
 
 _LAST_MARKER: Final = "SELECT marker FROM cqueue_outbox_position"
+_RESET: Final = "UPDATE cqueue_outbox_position SET marker = 0"
 _ROWS: Final = "FROM cqueue_outbox WHERE error IS NULL AND id > %s ORDER BY id LIMIT %s"
 
 
@@ -95,11 +97,34 @@ class _Marker(NamedTuple):
     group: str
 
 
-class Mover:
-    """Moves rows from the outbox table to the cluster. `queue` is the queue that holds the marker jobs."""
+class OtherRelay(Exception):
+    """The last marker of the outbox is in another queue, so a new chain of markers could add jobs twice."""
 
-    def __init__(self, database: Database, client: Client, queue: str = QUEUE_DEFAULT) -> None:
+    def __init__(self, queue: str, own_queue: str) -> None:
+        super().__init__(
+            f"this worker does not relay the outbox, because a relay has recorded its progress in {queue}, and not in"
+            f" {own_queue}. Set outbox_queue to that relay's queue. To change the queue instead, drain the outbox, stop"
+            f" all relays, and run: {_RESET}"
+        )
+
+
+def last_marker(database: Database) -> int:
+    """The id of the last marker that the database has recorded; 0 if there is none."""
+    position = database.execute(_LAST_MARKER).fetchone()
+    return 0 if position is None else int(position[0])
+
+
+class Mover:
+    """Moves rows from the outbox table to the cluster. `queue` is the queue that holds the marker jobs.
+
+    takes_over: whether to begin a new chain of markers if the last marker is in another queue.
+    """
+
+    def __init__(
+        self, database: Database, client: Client, queue: str = QUEUE_DEFAULT, *, takes_over: bool = True
+    ) -> None:
         self._database, self._client, self._queue = database, client, queue
+        self._takes_over = takes_over
         self._select = ""
         """The start of the query for rows. The first turn sets it."""
         self._check_at_s = 0.0
@@ -134,6 +159,7 @@ class Mover:
         Raises:
             CqueueError: no node took the rows.
             Blocked: row-level security keeps the relay from its rows.
+            OtherRelay: see `takes_over`.
             Exception: the database driver raised an error.
         """
         database = self._database
@@ -351,17 +377,36 @@ class Mover:
                 f"the outbox relay needs feature level {LEVEL_MIN}, but the cluster is at level {level}: upgrade all "
                 "members"
             )
+        group = f"first-{token_hex(8)}"
         request = requests.enqueue(
             queue=self._queue,
             type=_TYPE,
-            tags={_GROUP: f"first-{token_hex(8)}"},
+            tags={_GROUP: group},
             delay_seconds=DELAY_S_MAX,
             expires_in_seconds=UNUSED_S_MAX,
         )
         first = self._client.run(request._replace(is_encoded=True))  # markers belong to no tenant, and stay plain
+        if lost and not self._takes_over and (other := self._other_queue(lost, first.id)):
+            self._delete(group)
+            raise OtherRelay(other, self._queue)
         with self._database.write():
             if self._store(first.id, lost) and lost:
                 log.warning("position_lost", marker=lost, queue=self._queue)
+
+    def _other_queue(self, marker: int, newest_id: int) -> str | None:
+        """Words for the queue of a marker that this relay's queue lacks; None if the cluster has no such marker.
+
+        A token gets `not_found` for the jobs of queues that it does not allow, as for an id that no job has had yet.
+        """
+        try:
+            found = self._client.get(marker)
+        except Refused as error:
+            if error.code not in _MISSING:
+                raise
+            is_unused_id = newest_id < marker and newest_id // IDS_EACH == marker // IDS_EACH
+            return None if error.code == "gone" or is_unused_id else "a queue that the worker's token does not allow"
+        is_marker = found.type == _TYPE and _GROUP in found.tags
+        return f"the queue {found.queue}" if is_marker and found.queue != self._queue else None
 
     def _marker_after(self, last: _Marker, group: str, rows: Sequence[_Row]) -> NewJob:
         return {

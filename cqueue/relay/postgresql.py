@@ -32,6 +32,8 @@ ALTER TABLE cqueue_outbox_position ADD PRIMARY KEY (marker);
 CREATE OR REPLACE {_TRIGGER_FUNCTION};
 END $upgrade$;"""
 """The statement that upgrades the tables of version 1.2 and older."""
+LOCK_POSITION: Final = "LOCK TABLE cqueue_outbox_position IN SHARE ROW EXCLUSIVE MODE"
+"""Keeps two relays from adding a row each to an empty table of the position."""
 GRANTS: Final = """GRANT SELECT, UPDATE, DELETE ON cqueue_outbox TO relay;
 GRANT SELECT, INSERT, UPDATE ON cqueue_outbox_position TO relay;"""
 ROW_SECURITY: Final = (
@@ -69,6 +71,7 @@ In `pg_policy`, the commands SELECT, DELETE and UPDATE are `r`, `d` and `w`, and
 class PostgreSQL:
     """An outbox in a PostgreSQL database, which notifies the relay of new rows."""
 
+    dialect = "postgresql"
     text = "CAST(job AS TEXT)"
     created = "CAST(EXTRACT(EPOCH FROM created_at) AS TEXT)"
     lock = " FOR UPDATE SKIP LOCKED"
@@ -177,8 +180,8 @@ CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
         return nullcontext()
 
     def restore_position(self) -> bool:
-        """Give the table of the position its one row. The lock keeps two relays from adding a row each."""
-        self.execute("LOCK TABLE cqueue_outbox_position IN SHARE ROW EXCLUSIVE MODE")
+        """Give the table of the position its one row."""
+        self.execute(LOCK_POSITION)
         return bool(self.execute(RESTORE_POSITION).rowcount)
 
     def wait(self) -> None:

@@ -16,6 +16,7 @@ from cqueue.relay.database import CONNECT_S, CREATE_TABLES, CREATED_AS_TEXT, POL
 class SQLite:
     """An outbox in an SQLite file. No lock is held while jobs are sent, because it would block all other writers."""
 
+    dialect = "sqlite"
     text = "CAST(job AS TEXT)"
     created = CREATED_AS_TEXT
     lock = ""

@@ -6,6 +6,7 @@
     producer     decides when calls are sent: now, after a block or a commit, or through an outbox
     unsent       sends calls that have waited, in as few requests as possible
     sessions     ties calls to the transactions of SQLAlchemy; `django_commits` does that for Django
+    transactions the step that owns a transaction, and what a worker does for the app's database
     clients      the app's connection to the queue
     signatures   converts arguments and results by their annotations
     contexts     `context()`, with steps whose results are converted, too

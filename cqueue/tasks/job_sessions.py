@@ -15,6 +15,7 @@ from sqlalchemy.util import ScopedRegistry
 from cqueue import logs
 from cqueue.patches.sqlalchemy import SwitchedRegistry, switch_registry
 from cqueue.worker.context import Middleware, is_async
+from cqueue.worker.outcomes import Dead
 from cqueue.worker.steps.callers import calling_tasks
 
 log = logs.of(__name__)
@@ -39,22 +40,26 @@ class _JobSessions:
         try:
             yield
         finally:
+            errors: list[Exception] = []
             for session in _unused(sessions):
                 try:
                     session.close()
-                except Exception as error:  # noqa: BLE001 - the job may have committed, and must not run again
-                    log.warning("database_failed", error=str(error))
+                except Exception as error:  # noqa: BLE001 - the other sessions have to be closed, too
+                    errors.append(error)
+            _report(errors)
 
     async def around_async(self, *_job: object) -> AsyncIterator[None]:
         sessions = self._begin()
         try:
             yield
         finally:
+            errors: list[Exception] = []
             for session in _unused(sessions):
                 try:
                     await asyncio.shield(session.close())
                 except Exception as error:  # noqa: BLE001 - as above
-                    log.warning("database_failed", error=str(error))
+                    errors.append(error)
+            _report(errors)
 
     def _begin(self) -> Any:
         own = ScopedRegistry(self._original.createfunc, self._scope)
@@ -64,6 +69,16 @@ class _JobSessions:
     def _scope(self) -> object:
         scope = self._original_scope()
         return calling_tasks.get(scope, scope) if isinstance(scope, asyncio.Task) else scope
+
+
+def _report(errors: list[Exception]) -> None:
+    """Raise the error of dropped calls. Others are only logged: the job may have committed, and must not run again."""
+    for error in errors:
+        if not isinstance(error, Dead):
+            log.warning("database_failed", error=str(error))
+    for error in errors:
+        if isinstance(error, Dead):
+            raise error
 
 
 def _unused(sessions: dict[object, Any]) -> Iterator[Any]:

@@ -24,12 +24,10 @@ CLOCK_SKEW_MAX: Final = timedelta(minutes=5)
 """The search skips jobs that are this much older than the call."""
 
 
-def checked_relay_queue(name: str | None, *, has_django: bool = True) -> str:
+def checked_relay_queue(name: str | None) -> str:
     """The value of the option `outbox_queue`, or its default. Raises `ValueError` if the option is invalid."""
     if name is None:
         return RELAY_QUEUE
-    if not has_django:
-        raise ValueError("outbox_queue: only workers with django relay an outbox; use `cqueue relay --queue` instead")
     try:
         check_declared({"queue": name})
     except (TypeError, ValueError) as error:

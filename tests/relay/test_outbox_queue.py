@@ -1,6 +1,9 @@
 """Django's workers relay the outbox with a token that allows only the queues of a team."""
 
+import re
+import sqlite3
 import subprocess
+from contextlib import closing
 
 import pytest
 
@@ -61,12 +64,17 @@ def test_an_outbox_continues_in_the_teams_queue_that_its_error_advises(start_nod
 
     assert (done := run(CQUEUE_TOKEN=wide)).returncode == 0, done.stderr
     assert "outbox_queue" in run(CQUEUE_TOKEN=team).stderr.splitlines()[-1]
-    assert (done := run(CQUEUE_TOKEN=team, OUTBOX_QUEUE="shop-relay")).returncode == 0, done.stderr
+    done = run(CQUEUE_TOKEN=team, OUTBOX_QUEUE="shop-relay")
+    assert "a queue that the worker's token does not allow" in done.stderr
+    with closing(sqlite3.connect(tmp_path / "shop.db", autocommit=True)) as database:
+        database.execute(re.search(r"UPDATE \w+ SET marker = 0", done.stderr)[0])
+    done = run(CQUEUE_TOKEN=team, OUTBOX_QUEUE="shop-relay")
+    assert done.returncode == 0, done.stderr
     with Client(node.url, token=team) as client:
-        assert [job.status for job in client.iter_jobs(queue="shop-default")] == ["CONCLUDED"] * 3
+        assert [job.status for job in client.iter_jobs(queue="shop-default")] == ["CONCLUDED"] * 4
 
 
 @pytest.mark.parametrize("given", [{"django": True, "outbox_queue": ""}, {"outbox_queue": "shop-relay"}])
-def test_an_unusable_queue_is_refused_at_once(given):
+def test_an_unusable_queue_is_refused(given):
     with pytest.raises(ValueError, match=r"^outbox_queue: "):
-        App(**given)
+        App(**given).worker()

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/frameworks/transactions.md with PostgreSQL."""
+"""Runs the SQL example of docs/frameworks/transactions.md with PostgreSQL."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from typing import Any
 
 import psycopg
 import pytest
-from sqlalchemy import create_engine
-from sqlalchemy.orm import Session
 
 from cqueue import testing
 from cqueue.relay import Mover, PostgreSQL
@@ -21,24 +19,21 @@ PAGE = Path(__file__).parents[2] / "docs" / "frameworks/transactions.md"
 pytestmark = pytest.mark.relay
 
 
-def test_the_examples_store_an_order_with_its_job(postgresql: Server) -> None:
+def test_the_example_stores_an_order_with_its_job(postgresql: Server) -> None:
     """Not without it: an order that exists is refused with its job."""
     parts = FENCE.split(PAGE.read_text(encoding="utf-8").partition("\n## Write to the outbox with SQL\n")[2])
-    examples = [code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == "python"]
+    (code,) = [code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == "python"]
     with postgresql.transaction() as connection:
         connection.execute("CREATE TABLE orders (number BIGINT PRIMARY KEY)")
-    engine = create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(postgresql.url))
-    with postgresql.connect() as connection, Session(engine) as session:
-        for number, (code, database) in enumerate(zip(examples, (connection, session), strict=True)):
-            names: dict[str, Any] = {"__name__": "example"}
-            exec(compile(code, PAGE, "exec", dont_inherit=True), names)  # noqa: S102 - the page is our own
-            names["place_order"](database, number)
-            with pytest.raises(Exception, match="duplicate key"):
-                names["place_order"](database, number)
-    engine.dispose()
+    names: dict[str, Any] = {"__name__": "example"}
+    exec(compile(code, PAGE, "exec", dont_inherit=True), names)  # noqa: S102 - the page is our own
+    with postgresql.connect() as connection:
+        names["place_order"](connection, 0)
+        with pytest.raises(psycopg.Error, match="duplicate key"):
+            names["place_order"](connection, 0)
     with testing.queue() as queue, closing(PostgreSQL(postgresql.url)) as database:
         mover = Mover(database, queue)
         while mover.move():
             pass
         found = [(job.type, job.payload) for job in queue.iter_jobs(queue="default")]
-    assert found == [("confirm", {"number": 0}), ("confirm", {"number": 1})]
+    assert found == [("confirm", {"number": 0})]

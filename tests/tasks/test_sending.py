@@ -219,6 +219,7 @@ def test_a_call_does_not_wait_for_a_commit_that_will_not_come(engine: Engine, *,
     sessions.rollback()
     sessions.begin()
     assert not note.enqueue(5).is_sent
+    sessions.rollback()
     sessions.remove()
 
 

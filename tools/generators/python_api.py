@@ -19,7 +19,7 @@ from tools.generators.openapi import DOCS
 
 RELEASED: Final = Path(__file__).parents[2] / "tests/compatibility/api/python-api-released.json"
 PUBLIC_MEMBERS: Final = tomllib.loads(Path(__file__).with_name("public_members.toml").read_text(encoding="utf-8"))
-WITH_FRAMEWORK: Final = ("cqueue.celery", "cqueue.django", "cqueue.pydantic_ai")
+WITH_FRAMEWORK: Final = ("cqueue.celery", "cqueue.django", "cqueue.pydantic_ai", "cqueue.sqlalchemy")
 """Only the names of these modules are described, because their objects need a framework that may not be installed."""
 MODULES: Final = ("cqueue", "cqueue.models", "cqueue.otel", "cqueue.testing", *WITH_FRAMEWORK)
 

@@ -67,14 +67,14 @@ class _Watcher:
             return result
         if rollback := ROLLBACK.match(str(sql)):
             self._open = {write: first for write, first in self._open.items() if first < int(rollback[1])}
-        elif self._is_in_transaction() and open_writes.WRITE.search(str(sql)):
+        elif self._is_in_transaction() and open_writes.is_write(str(sql)):
             self.note_write()
         return result
 
     def note_write(self) -> None:
         """Record that the running step, if there is one, depends on the commit of the open transaction."""
         step = open_writes.of_step.get()
-        if step is None or not self._is_in_transaction():
+        if step is None or self._connection in step.owned or not self._is_in_transaction():
             return
         write = _Write(step, self._outer_blocks())
         self._open.setdefault(write, self._connection.savepoint_state)

@@ -18,6 +18,7 @@ from cqueue.worker.outcomes import Dead, Parked, summary_of
 from cqueue.worker.step_errors import printing
 from cqueue.worker.steps.enqueued_calls import without_handles
 from cqueue.worker.steps.flow import Flow
+from cqueue.worker.steps.recorded_call import Encoded
 from cqueue.worker.steps.stored_steps import StoredSteps
 
 _REQUEST_ID: Final = "$cqueue_request_id"
@@ -48,6 +49,8 @@ class StepValues:
         Raises:
             Dead: the result cannot be stored.
         """
+        if type(result) is Encoded:
+            return result.data, None
         result, data = _with_json(name, without_handles(name, result))
         encoder = self._encoders.get(name)
         if encoder is not None and has_classes(data):  # Once stored, such data could choose a class.

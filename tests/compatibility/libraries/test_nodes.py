@@ -67,9 +67,12 @@ django.setup()
 call_command("migrate")
 from cqueue import Client
 from cqueue.django import outbox
-outbox.DjangoDatabase("default").wait()
+from cqueue.relay.in_worker import WorkerRelay
+database = outbox.DjangoDatabase("default")
+database.wait()  # begins to listen
+database.wait()
 outbox.store([b'{"type": "from Django"}'], "default", None)
-assert outbox.move_all(Client(), "default")
+assert WorkerRelay(outbox.DjangoSource("default"), Client(), "cqueue-relay").move_all()
 """
 
 

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,6 +13,7 @@ from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.compatibility.libraries.project_copy import Project
 from tests.docs.sections import blocks_of, follow, text_of
 from tests.harness.processes import CQUEUE, START_S, environment
+from tests.relay.databases import File, Server
 from tests.support import eventually
 from tests.web.callers import Callers
 
@@ -91,16 +93,54 @@ def test_fastapi_runs_and_stops_a_worker_in_its_own_process(secured, tmp_path):
     assert "the report of 2030" in post_to_fastapi("report_all_in_one", "/reports?year=2030", secured, tmp_path)
 
 
-def test_django_sends_a_task_after_its_commit(secured, tmp_path, cleanup):
-    """The environment `libraries` has Django, and all that `cqueue worker` needs."""
-    programs = tmp_path / "programs"
+def path_with_libraries(folder):
+    """A `PATH` with the environment `libraries`, which has Django, FastAPI, and all that `cqueue worker` needs."""
+    programs = folder / "programs"
     programs.mkdir()
     for name, script in {"pip": "true", "cqueue": 'exec python -m cqueue "$@"'}.items():
         (programs / name).write_text(f"#!/bin/sh\n{script}\n")
         (programs / name).chmod(0o755)
     folders = [programs, Path(python_of("libraries")).parent, Path(sys.executable).parent, os.environ["PATH"]]
-    path = os.pathsep.join(map(str, folders))
-    follow("frameworks/django.md", secured, tmp_path, cleanup, PATH=path, **secured.variables)
+    return os.pathsep.join(map(str, folders))
+
+
+@pytest.mark.parametrize(
+    "database",
+    [
+        "postgresql with an outbox",
+        *(pytest.param(each, marks=pytest.mark.release) for each in ("postgresql", "sqlite", "sqlite with an outbox")),
+    ],
+)
+def test_fastapi_with_alembic_gets_an_outbox_and_transaction_steps(q, tmp_path, cleanup, database):
+    variables = {"PATH": path_with_libraries(tmp_path), "PYTHONPATH": str(ROOT)}
+    if database.startswith("postgresql"):
+        outbox = cleanup.enter_context(closing(Server()))
+        variables |= outbox.variables | {"DATABASE_URL": "postgresql+asyncpg:///postgres"}
+    else:
+        outbox = File(tmp_path)
+        variables["DATABASE_URL"] = outbox.url.replace("sqlite:", "sqlite+aiosqlite:")
+    connection = cleanup.enter_context(closing(outbox.connect()))
+    for table in () if database.endswith("outbox") else ("cqueue_outbox", "cqueue_outbox_position"):
+        connection.execute(f"DROP TABLE {table}")
+    follow("frameworks/fastapi.md#lose-no-task-and-write-exactly-once", q, tmp_path, cleanup, **variables)
+    (migration,) = tmp_path.glob("migrations/versions/*.py")
+    assert ("cqueue_outbox" in migration.read_text()) != database.endswith("outbox"), migration.read_text()
+    assert connection.execute("SELECT text FROM entries ORDER BY id").fetchall() == [
+        ("requested 1990",),
+        ("booked 1990",),
+    ]
+    subprocess.run(["sh", "-c", "alembic check"], cwd=tmp_path, env=environment(**variables), check=True)
+
+
+def test_a_task_from_after_the_commit_raises_in_fastapis_test_client_and_log(q):
+    program = Path(__file__).parent / "programs" / "late_calls.py"
+    variables = environment(PYTHONPATH=str(ROOT), CQUEUE_NODE=q.address)
+    printed = subprocess.check_output([python_of("libraries"), program], env=variables, text=True, timeout=START_S)
+    assert printed.splitlines() == [f"{route} True True 404" for route in ("plain", "async")]
+
+
+def test_django_sends_a_task_after_its_commit(secured, tmp_path, cleanup):
+    follow("frameworks/django.md", secured, tmp_path, cleanup, PATH=path_with_libraries(tmp_path), **secured.variables)
 
 
 def test_djangos_own_tasks_run_and_return_their_results(secured, tmp_path, start_command):

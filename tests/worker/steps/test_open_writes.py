@@ -181,3 +181,38 @@ def test_a_flush_does_not_examine_the_objects_that_the_step_has_yet_to_add(engin
         session.add(rows[0])
         changed = writes.checks[sqlalchemy_writes.__name__].changed
         assert [len(each) for each in changed.values()] == [1]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "-- the rows to insert into the report\nSELECT 1",
+        "SELECT /* delete from /* nested */ insert into */ 1",
+        "SELECT 1 WHERE name = 'Delete from cart' OR name = 'it''s: update a set'",
+        r"SELECT E'it\'s: delete from', $$delete from$$, $a$ $$ insert into $a$",
+        'SELECT 1 AS "delete from", 2 AS `insert into`',
+        "EXPLAIN UPDATE rows SET name = 'analyze'",
+        "/* why */ explain (format json, analyze false) delete from rows",
+        "EXPLAIN QUERY PLAN INSERT INTO rows VALUES (1)",
+        "SELECT * FROM rows FOR UPDATE",
+    ],
+)
+def test_comments_strings_and_plans_are_no_writes(statement):
+    assert not open_writes.is_write(statement)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "-- it's a comment\nCREATE TABLE others (id)",
+        "WITH a AS (SELECT '--', '/*') DELETE /* all */ FROM rows",
+        r"""WITH a AS (SELECT '\', 1 AS "it's") UPDATE "my rows" SET name = 'a'""",
+        "WITH a AS (SELECT $1, $2) INSERT INTO rows SELECT $1, $2",
+        "EXPLAIN ANALYZE UPDATE rows SET name = 'a'",
+        "EXPLAIN (VERBOSE, ANALYZE) DELETE FROM rows",
+        "EXPLAIN SELECT 1; DELETE FROM rows",
+        "DO $$ BEGIN DELETE FROM rows; END $$",
+    ],
+)
+def test_a_write_counts_beside_comments_and_strings(statement):
+    assert open_writes.is_write(statement)

@@ -1,0 +1,72 @@
+"""FastAPI routes enqueue after their commits. Prints whether the test client and uvicorn's log get the error."""
+
+import asyncio
+import logging
+from typing import Annotated
+
+import httpx
+import uvicorn
+from fastapi import Depends, FastAPI, HTTPException
+from fastapi.testclient import TestClient
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session
+
+from cqueue import App
+
+DROPPED = "has dropped them: welcome"
+app = FastAPI()
+welcome = App().task(name="welcome")(lambda: None)
+
+
+def get_session():
+    with Session() as session:
+        yield session
+
+
+async def get_async_session():
+    async with AsyncSession() as session:
+        yield session
+
+
+@app.post("/plain")
+def plain(session: Annotated[Session, Depends(get_session)], status: int = 0):
+    session.commit()
+    welcome.using(on_commit=session).enqueue()
+    if status:
+        raise HTTPException(status)
+
+
+@app.post("/async")
+async def awaited(session: Annotated[AsyncSession, Depends(get_async_session)], status: int = 0):
+    await session.commit()
+    await welcome.using(on_commit=session).enqueue_async()
+    if status:
+        raise HTTPException(status)
+
+
+def is_raised(route):
+    try:
+        TestClient(app).post(f"/{route}")
+    except RuntimeError as error:
+        return DROPPED in str(error)
+    return False
+
+
+async def is_logged(route):
+    records, handler = [], logging.Handler()
+    handler.emit = records.append
+    logging.getLogger("uvicorn.error").addHandler(handler)
+    server = uvicorn.Server(uvicorn.Config(app, host="127.0.0.1", port=0, log_config=None, ws="none"))
+    serving = asyncio.create_task(server.serve())
+    while not server.started:  # noqa: ASYNC110 - uvicorn has no event
+        await asyncio.sleep(0.01)
+    async with httpx.AsyncClient(trust_env=False) as client:
+        await client.post(f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}/{route}")
+    server.should_exit = True
+    await serving
+    return any(DROPPED in handler.format(record) for record in records)
+
+
+for each in ("plain", "async"):
+    status = TestClient(app).post(f"/{each}?status=404").status_code
+    print(each, is_raised(each), asyncio.run(is_logged(each)), status)

@@ -1,0 +1,136 @@
+"""The workers of an app with an engine relay its outbox. tests/compatibility/libraries has further drivers."""
+
+import asyncio
+import threading
+
+import psycopg
+import pytest
+from sqlalchemy import MetaData, create_engine, text
+from sqlalchemy.orm import Session
+
+from cqueue import App
+from cqueue.errors import Unusable
+from cqueue.relay import Mover, PostgreSQL
+from cqueue.sqlalchemy import add_tables
+from tests.support import eventually
+
+
+def shop(engine, **options):
+    app = App(engine=engine, outbox=True, **options)
+
+    @app.task
+    def confirm(number: int) -> int:
+        return number
+
+    return app, confirm
+
+
+def place(engine, confirm, number):
+    with Session(engine) as session:
+        handle = confirm.using(on_commit=session).enqueue(number)
+        session.commit()
+    return handle
+
+
+@pytest.fixture
+def engine(tmp_path, cleanup):
+    engine = create_engine(f"sqlite:///{tmp_path / 'shop.db'}")
+    cleanup.callback(engine.dispose)
+    add_tables(metadata := MetaData(schema="elsewhere"))
+    add_tables(metadata)
+    metadata.create_all(engine)
+    return engine
+
+
+def engine_of(server, cleanup):
+    engine = create_engine(server.url.replace("postgresql:", "postgresql+psycopg:"))
+    cleanup.callback(engine.dispose)
+    return engine
+
+
+def test_a_worker_relays_the_tables_of_the_metadata_with_its_queue(q, engine):
+    app, confirm = shop(engine, outbox_queue="shop-relay")
+    handles = [place(engine, confirm, number) for number in (1, 2)]
+    q.run_due(app)
+    assert [handle.result() for handle in handles] == [1, 2]
+    assert [queue.name for queue in q.iter_queues()] == ["default", "shop-relay"]
+
+
+def test_a_worker_leaves_the_outbox_to_a_relay_with_another_queue(q, engine, caplog):
+    first, confirm = shop(engine, outbox_queue="first-relay")
+    place(engine, confirm, 1)
+    q.run_due(first)
+    place(engine, confirm, 2)
+    q.run_due(shop(engine)[0])
+    assert (q.count_jobs(type="confirm"), q.count_jobs(queue="cqueue-relay")) == (1, 0)
+    assert "the queue first-relay" in str([vars(record) for record in caplog.records])
+    q.run_due(first)
+    assert q.count_jobs(type="confirm") == 2
+
+
+def test_a_worker_takes_over_on_a_new_cluster(q, engine):
+    with engine.begin() as connection:
+        connection.execute(text("INSERT INTO cqueue_outbox_position VALUES (4711)"))
+    app, confirm = shop(engine)
+    handle = place(engine, confirm, 1)
+    q.run_due(app)
+    assert handle.result() == 1
+
+
+def test_a_missing_outbox_says_how_to_create_it(q, engine):
+    with engine.begin() as connection:
+        connection.execute(text("DROP TABLE cqueue_outbox"))
+    with pytest.raises(Unusable, match="add_tables"):
+        q.run_due(shop(engine)[0])
+
+
+@pytest.mark.parametrize("given", ["sqlite://", Session()])
+def test_only_an_engine_or_a_sessionmaker_is_an_engine(given):
+    with pytest.raises(TypeError, match=r"^engine: "):
+        App(engine=given)
+
+
+@pytest.mark.relay
+@pytest.mark.gate("nodes")
+def test_a_worker_in_a_thread_continues_the_chain_of_a_separate_relay(q, postgresql, cleanup):
+    engine = engine_of(postgresql, cleanup)
+    app, confirm = shop(engine)
+    first = place(engine, confirm, 1)
+    database = PostgreSQL(postgresql.url)
+    cleanup.callback(database.close)
+    mover = Mover(database, q)
+    while mover.move():
+        pass
+    worker = app.worker()
+    (thread := threading.Thread(target=worker.run)).start()
+    try:
+        second = place(engine, confirm, 2)
+        eventually(lambda: q.count_jobs(status="CONCLUDED") == 2)
+    finally:
+        worker.stop()
+        thread.join()
+    eventually(lambda: all(each.name != "cqueue-relay" for each in threading.enumerate()))
+    assert (first.result(), second.result(), postgresql.rows()) == (1, 2, [(0,)])
+
+
+@pytest.mark.relay
+@pytest.mark.gate("nodes")
+def test_a_connection_of_psycopg_commits_its_tasks_with_its_rows(q, postgresql, cleanup):
+    app, confirm = shop(engine_of(postgresql, cleanup))
+
+    async def place_async():
+        async with await psycopg.AsyncConnection.connect(postgresql.url) as connection:
+            with pytest.raises(TypeError, match="enqueue_async"):
+                confirm.using(on_commit=connection).enqueue(0)
+            await confirm.using(on_commit=connection).enqueue_async(3)
+
+    with psycopg.connect(postgresql.url, cursor_factory=psycopg.RawCursor) as connection:
+        confirm.using(on_commit=connection).enqueue(1)
+        connection.rollback()
+        handle = confirm.using(on_commit=connection).enqueue(2)
+        assert postgresql.rows() == [(0,)]
+        with pytest.raises(TypeError, match="outbox=True"):
+            App().task(name="other")(lambda: None).using(on_commit=connection).enqueue()
+    asyncio.run(place_async())
+    q.run_due(app)
+    assert (handle.result(), [job.result for job in q.iter_jobs(type="confirm")]) == (2, [2, 3])

@@ -1,0 +1,200 @@
+"""Transaction steps with SQLAlchemy. tests/compatibility/libraries has the promises that all libraries share."""
+
+import asyncio
+import threading
+from contextlib import suppress
+
+import pytest
+from sqlalchemy import MetaData, create_engine, text
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from cqueue import App, Dead, context, testing
+from cqueue.sqlalchemy import add_tables
+from cqueue.tasks.transactions import records
+from cqueue.worker.link import made_up_job
+from cqueue.worker.steps.step_sender import StepSender
+from tests.support import eventually
+
+INSERT = text("INSERT INTO bookings VALUES (1)")
+
+
+@pytest.fixture
+def engine(tmp_path, cleanup):
+    engine = create_engine(f"sqlite:///{tmp_path / 'shop.db'}")
+    cleanup.callback(engine.dispose)
+    add_tables(metadata := MetaData())
+    metadata.create_all(engine)
+    with engine.begin() as connection:
+        connection.execute(text("CREATE TABLE bookings (id)"))
+    return engine
+
+
+def count(engine, table="bookings"):
+    with engine.connect() as connection:
+        return connection.scalar(text(f"SELECT count(*) FROM {table}"))  # noqa: S608 - of a test
+
+
+def task_with(app, function):
+    @app.task
+    def pay():
+        return context().transaction("book", function)
+
+    return pay
+
+
+def book(session) -> int:
+    return session.execute(INSERT).rowcount
+
+
+def test_a_direct_call_and_a_recording_context_commit_without_a_record(engine):
+    pay = task_with(App(engine=engine), book)
+    assert pay() == 1
+    with testing.context() as recording:
+        pay()
+    assert (recording.steps, count(engine), count(engine, records.TABLE)) == ({"book": 1}, 2, 0)
+
+
+def test_another_job_with_the_same_id_has_another_record():
+    job = made_up_job(id=1)
+    later = made_up_job(id=1, created_at=job.created_at.replace(year=job.created_at.year + 4))
+    ids = [records.id_of(job, "book"), records.id_of(later, "book"), records.id_of(job, "refund")]
+    for _ in range(2):
+        with testing.queue():
+            ids.append(records.id_of(job, "book"))
+    assert len(set(ids)) == len(ids)
+    moved = made_up_job(id=1, created_at=job.created_at, queue="other", attempt=3, lease_token=9, payload=2)
+    assert records.id_of(moved, "book") == ids[0]
+
+
+@pytest.mark.parametrize("mode", ["immediate", "replay"])
+def test_the_modes_of_the_test_queue_run_the_tasks_of_a_step_once(q, engine, mode):
+    app, mails = App(engine=engine), []
+    mail = app.task(name="mail")(lambda: mails.append(count(engine)))
+    setattr(q, mode, True)
+    handle = task_with(app, lambda session: book(session) and mail.enqueue()).enqueue()
+    q.run_due(app)
+    assert (handle.status(), mails, count(engine)) == ("CONCLUDED", [1], 1)
+
+
+def test_a_running_worker_without_the_option_outbox_sends_the_tasks_of_a_step(q, engine):
+    app = App(engine=engine)
+    mail = app.task(name="mail")(lambda: None)
+    task_with(app, lambda _session: mail.enqueue()).enqueue()
+    worker = app.worker()
+    (thread := threading.Thread(target=worker.run)).start()
+    try:
+        eventually(lambda: q.count_jobs(status="CONCLUDED") == 2)
+    finally:
+        worker.stop()
+        thread.join()
+    eventually(lambda: all(each.name != "cqueue-relay" for each in threading.enumerate()))
+
+
+def test_the_scoped_session_of_the_app_is_the_session_of_the_step(q, engine):
+    scoped = scoped_session(sessionmaker(engine))
+    app = App(engine=engine, on_commit=scoped)
+    handle = task_with(app, lambda session: book(scoped) and scoped() is session).enqueue()
+    q.run_due(app)
+    assert (handle.result(), count(engine)) == (True, 1)
+
+
+def test_a_sessionmaker_chooses_the_class_of_the_session(engine):
+    class Own(Session):
+        pass
+
+    assert task_with(App(engine=sessionmaker(engine, class_=Own)), lambda session: isinstance(session, Own))()
+
+
+def in_another_session(session):
+    with Session(session.bind) as other:
+        other.connection()
+        other.commit()
+
+
+def in_a_thread(session):
+    def commit():
+        with suppress(Dead):
+            session.commit()
+
+    book(session)
+    (thread := threading.Thread(target=commit)).start()
+    thread.join()
+
+
+def rolls_back(session):
+    book(session)
+    session.rollback()
+
+
+@pytest.mark.parametrize("function", [in_another_session, in_a_thread, rolls_back])
+def test_each_way_to_end_the_transaction_is_refused(q, engine, function):
+    app = App(engine=engine)
+    handle = task_with(app, function).enqueue()
+    q.run_due(app)
+    assert ("commits or ends a transaction" in handle.job().errors[0].error, count(engine)) == (True, 0)
+
+
+def test_a_savepoint_may_be_rolled_back_with_its_tasks(q, engine):
+    app = App(engine=engine)
+    mail = app.task(name="mail")(lambda: None)
+
+    def function(session):
+        with suppress(KeyError), session.begin_nested():
+            book(session)
+            mail.enqueue()
+            raise KeyError
+        with session.begin_nested():
+            book(session)
+
+    handle = task_with(app, function).enqueue()
+    q.run_due(app)
+    assert (handle.status(), count(engine), q.count_jobs(type="mail")) == ("CONCLUDED", 1, 0)
+
+
+def test_open_writes_in_another_database_keep_the_step_from_committing(engine, cleanup):
+    other = cleanup.enter_context(Session(create_engine("sqlite://")))
+    cleanup.callback(other.bind.dispose)
+    other.execute(text("CREATE TABLE bookings (id)"))
+    with pytest.raises(Dead, match="another session"):
+        task_with(App(engine=engine), lambda session: book(session) + book(other))()
+    other.close()
+    assert count(engine) == 0
+
+
+async def awaits(_session): ...
+
+
+@pytest.mark.parametrize(
+    ("engine_of", "function", "why"),
+    [
+        (lambda _engine: None, book, "has no database"),
+        (lambda engine: engine.execution_options(isolation_level="AUTOCOMMIT"), book, "AUTOCOMMIT"),
+        (lambda engine: engine, awaits, "needs an AsyncEngine"),
+    ],
+)
+def test_an_unfit_database_is_refused_before_the_function_runs(engine, engine_of, function, why):
+    with pytest.raises(Dead, match=why):
+        task_with(App(engine=engine_of(engine)), function)()
+    assert count(engine) == 0
+
+
+def test_a_timeout_between_the_commit_and_the_saving_of_the_result_runs_no_except_block(q, engine, monkeypatch):
+    app, timeouts, add_result = App(engine=engine), [], StepSender.add_result
+
+    def expire_and_add(*arguments):
+        timeouts.pop().reschedule(0)
+        return add_result(*arguments)
+
+    @app.task
+    async def pay() -> list | str:
+        try:
+            async with asyncio.timeout(None) as timeout:
+                timeouts.append(timeout)
+                return [await context().transaction_async("book", book), timeout.expired()]
+        except TimeoutError:
+            return "refunded"
+
+    monkeypatch.setattr(StepSender, "add_result", expire_and_add)
+    handle = pay.enqueue()
+    q.run_due(app)
+    assert (handle.result(), count(engine)) == ([1, True], 1)
