@@ -33,6 +33,7 @@ RUNS: Final = {
     "outage": "benchmarks.production.outage",
     "production": "benchmarks.production",
     "durable_steps": "benchmarks.production.steps",
+    "transaction_steps": "benchmarks.production.transactions",
     "deep": "benchmarks.node.deep",
     "memory": "benchmarks.node.memory",
     "options": "benchmarks.node.options",

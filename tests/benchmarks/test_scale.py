@@ -34,6 +34,7 @@ MOMENTS = {
     "production": ["--jobs", "20", "--rounds", "1", "--alone"],
     "outage": ["--jobs", "20", "--timeout-s", "0.5", "--outage-s", "1", "--alone"],
     "durable_steps": ["--rounds", "1", "--steps", "2", "--alone"],
+    "transaction_steps": ["--rounds", "1", "--steps", "2", "--alone"],
     "million": ["--jobs", "2000", "--slices", "1", "--slice-s", "0.25"],
     "erase": ["--jobs", "2000", "--quiet-s", "0.05"],
     "purge": ["--jobs", "3000", "--quiet-s", "0.05"],
@@ -95,9 +96,9 @@ def given_runs(*figures: Figure) -> Runs:
 @pytest.mark.parametrize("name", MOMENTS)
 def test_each_long_benchmark_runs_and_adds_its_results_to_the_file(tmp_path: Path, name: str) -> None:
     """It starts real processes."""
-    if name == "relay" and not PostgreSQL().is_there():
+    if name in {"relay", "transaction_steps"} and not PostgreSQL().is_there():
         do_without("no PostgreSQL (`make relay` installs it)")
-    if name in {"slow_disks", "production", "durable_steps"} and shutil.which("cc") is None:
+    if name in {"slow_disks", "production", "durable_steps", "transaction_steps"} and shutil.which("cc") is None:
         do_without("no C compiler")
     file = tmp_path / "results.json"
     scale.write(Runs({"another": given_runs().runs["failover"]}), file)
