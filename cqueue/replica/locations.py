@@ -1,7 +1,7 @@
 """Knows where the code of long-running jobs is, for `explain`.
 
 A worker brings the locations with a check-in, and its node passes them on to the other members. They are neither in the
-log nor on any disk: a worker sends them again every 20 seconds.
+log nor on any disk: a worker sends them again every 40 seconds.
 """
 
 from __future__ import annotations

@@ -30,7 +30,9 @@ from cqueue.worker.handler_run import Reason
 from cqueue.worker.plan import Plan
 
 LOCATE_S: Final = 20.0
-"""A run is located at this age, and then again after each such time. Nodes forget a location after a minute."""
+"""A run is located at this age."""
+AGAIN_S: Final = 40.0
+"""The time between two locations of a run. Nodes keep a location for a minute, so a request may fail a few times."""
 ROUND_S: Final = 4.0
 """The time between two searches for runs that are due."""
 LEVEL: Final = 18
@@ -85,7 +87,8 @@ class Locations:
         self._next_round_s = now_s + ROUND_S
         due_s = now_s - LOCATE_S
         old = takewhile(lambda attempt: attempt.taken_s <= due_s, self._held)
-        due = [each for each in old if _is_running(each) and max(each.begun_s, each.located_s) <= due_s]
+        long_runs = (each for each in old if _is_running(each) and each.begun_s <= due_s)
+        due = [each for each in long_runs if not each.located_s or each.located_s <= now_s - AGAIN_S]
         for cluster, attempts in by_cluster(due, lambda attempt: attempt.job.id).items():
             if cluster not in self._sending:
                 self._sending.add(cluster)

@@ -25,7 +25,8 @@ from concurrent.futures import ThreadPoolExecutor
 from cqueue import App, Encryption, context
 from cqueue.worker.engine import locations
 
-locations.LOCATE_S, locations.ROUND_S = float(os.environ["LOCATE_S"]), 0.1
+locations.LOCATE_S = locations.AGAIN_S = float(os.environ["LOCATE_S"])
+locations.ROUND_S = 0.1
 app = App(codec=Encryption({"k": bytes(32)}, default="k") if os.environ.get("ENCRYPTS") else None)
 here = pathlib.Path(__file__).parent
 

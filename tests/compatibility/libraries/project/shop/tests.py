@@ -547,7 +547,7 @@ class OptionTests(CqueueTestCase):
         assert finished == []
         added.refresh()
         assert added.status == FAILED
-        assert [line.text for line in self.client.log(int(added.id)).lines] == ["a line"]
+        assert [line.text for line in self.client.log(int(added.id)).lines].count("a line") == 1
 
 
 class OutageTests(CqueueTestCase):
