@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from heapq import nsmallest
 from itertools import chain, islice
 from typing import Final
@@ -14,7 +15,7 @@ from cqueue.core.lifecycle.queue_limits import limits_reached
 from cqueue.core.lifecycle.steps import awaited_names, steps_of, waits_of
 from cqueue.core.lifecycle.turns import limit_of
 from cqueue.core.memory.job_memory import is_backing_off
-from cqueue.core.state.children import groups_of, timeout_name
+from cqueue.core.state.children import Ranges, groups_of, timeout_name
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.timers import NEVER_MS
@@ -23,6 +24,7 @@ from cqueue.core.types.histograms import MINUTE_MS
 from cqueue.core.types.jobs import (
     BLOCKED,
     BY_CONSUMERS,
+    CANCELLED,
     FINISHED,
     IN_PROGRESS,
     SCHEDULED,
@@ -31,7 +33,7 @@ from cqueue.core.types.jobs import (
     has_failed,
 )
 from cqueue.core.types.operations import Reach, reaches
-from cqueue.core.types.results import Explanation
+from cqueue.core.types.results import Explanation, Tally
 from cqueue.core.types.settings import NO_OVERRIDE
 
 HOLDERS_MAX: Final = 10
@@ -126,13 +128,24 @@ def _siblings_in_flight(state: State, job: Job, reach: Reach | None) -> tuple[in
 def _with_children(state: State, job: Job, explanation: Explanation, reach: Reach | None) -> Explanation:
     """Add to an explanation how far the children of the job are, and which paused queues or failures hold them up."""
     groups = groups_of(job)
-    gathers = {name: tally for name, ranges in groups.items() if (tally := state.children.tally([ranges]))}
+    gathers = {name: tally for name, ranges in groups.items() if (tally := tally_of(state, [ranges]))}
     children = state.jobs.find(list(islice(awaited_children(job), constants.LOOK_JOBS_MAX)))
     queues = {child.queue for child in children if child and child.status in WAITING and not child.is_dead_letter}
     paused = tuple(sorted([name for name in queues if state.is_paused(state.queues[name])]))
-    tally = state.children.tally(groups.values())
+    tally = tally_of(state, groups.values())
     failing = failing_child(state, job, reach)
     return replace(explanation, children=tally, gathers=gathers, paused_queues=paused, failing_child=failing)
+
+
+def tally_of(state: State, groups: Collection[Ranges]) -> Tally | None:
+    """Count the children of these groups by outcome, and the cancelled ones among those that have failed."""
+    tally = state.children.tally(groups)
+    if tally is None or not tally.failed:
+        return tally
+    # The children of a group that is being redriven count as unfinished.
+    with_failures = [ranges for ranges in groups if (part := state.children.tally([ranges])) and part.failed]
+    failed = state.jobs.some(state.children.failed(with_failures))
+    return replace(tally, cancelled=sum([child.status == CANCELLED for child in failed]))
 
 
 def _last_consumed_ms(state: State, queue: Queue) -> int:
@@ -175,6 +188,14 @@ def why_later(job: Job) -> str:
     if job.details is not None and job.details.waits_for:
         return "children" if job.details.waits_for in groups_of(job) else "asleep"
     return "backing_off" if is_backing_off(job) else "delayed"
+
+
+def listed_reason(job: Job) -> str:
+    """The reason that lists and graphs show beside the status of a job; "" if they show none."""
+    if job.status == SCHEDULED:
+        return kind_of_wait(job)
+    waits_only_for_place = job.status == BLOCKED and job.needs_place and not (job.parents and job.parents.waits_for)
+    return "at_once" if waits_only_for_place else ""
 
 
 def kind_of_wait(job: Job) -> str:

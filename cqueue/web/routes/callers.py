@@ -18,10 +18,11 @@ from cqueue.web.schemas.parameters import refuse_all
 
 
 class GrantAnswer(Struct):
-    """Roles that the caller has in some queues. queues: patterns; null: all queues."""
+    """Roles that the caller has in some queues. queues: patterns; null: all queues. routes: of these roles."""
 
     roles: Annotated[list[Role], Meta(examples=[["viewer"]])]
     queues: Annotated[list[str], Meta(examples=[["mail-*"]])] | None
+    routes: Annotated[list[str], Meta(examples=[["GET /jobs"]])]
 
 
 class WhoAnswer(Struct):
@@ -55,6 +56,10 @@ def _listed(queues: tuple[str, ...] | None) -> list[str] | None:
     return None if queues is None else list(queues)
 
 
+def _routes_of(app: Application, roles: frozenset[Role]) -> list[str]:
+    return sorted(name for name, each in app.routes.items() if each.spec.roles and each.spec.roles & roles)
+
+
 def add_routes(app: Application, tickets: Tickets, router: Router | None) -> None:
     """Add the routes to `app`. `router` reaches the other clusters, and is None if there are none."""
 
@@ -65,9 +70,10 @@ def add_routes(app: Application, tickets: Tickets, router: Router | None) -> Non
         caller = principal_of(environ)
         grants = caller.grants or (Grant(caller.roles, caller.queues),)
         roles = frozenset(role for grant in grants for role in grant.roles)
-        routes = sorted(name for name, each in app.routes.items() if each.spec.roles and each.spec.roles & roles)
-        shown = [GrantAnswer(sorted(grant.roles), _listed(grant.queues)) for grant in grants]
-        answer = WhoAnswer(caller.name, sorted(roles), _listed(caller.queues), routes, shown)
+        shown = [
+            GrantAnswer(sorted(grant.roles), _listed(grant.queues), _routes_of(app, grant.roles)) for grant in grants
+        ]
+        answer = WhoAnswer(caller.name, sorted(roles), _listed(caller.queues), _routes_of(app, roles), shown)
         return Answer(200, msgspec.json.encode(answer))
 
     @route(app, "POST /tickets", ISSUE)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from cqueue.client import models
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.results import Outcome, Previewed, Refusal, Settled
+from cqueue.web.schemas import fields
 from cqueue.web.schemas.job import JobAnswer, answers_of
 
 
@@ -19,10 +20,18 @@ class ResultAnswer(models.Outcome, frozen=True, gc=False, omit_defaults=True):
     """The outcome for one job: `status` on success, else the error `code`."""
 
 
-class ResultsAnswer(Struct):
-    """The outcome for each job, in the order of the request."""
+class ResultsAnswer(Struct, omit_defaults=True):
+    """The outcome for each job, in the order of the request.
+
+    cancelled_descendants: in a dry run, how many children and grandchildren would be cancelled.
+    cancelled_dependents: in a dry run, how many other jobs would be cancelled because they depend on these jobs.
+    started_cleanups: in a dry run, how many clean-ups would be added.
+    """
 
     results: list[ResultAnswer]
+    cancelled_descendants: fields.Count = 0
+    cancelled_dependents: fields.Count = 0
+    started_cleanups: fields.Count = 0
 
 
 decode = msgspec.msgpack.Decoder(Refusal | Settled).decode
@@ -39,7 +48,10 @@ def results_json(ids: list[int], settled: Settled) -> bytes:
 def preview_json(ids: list[int], previewed: Previewed) -> bytes:
     """The response for a dry run with ids."""
     results, repeated = map(result_answer, ids, previewed.outcomes, strict=False), previewed.repeated_steps
-    return _encode(ResultsAnswer([replace(each, repeated_steps=repeated.get(each.id, ())) for each in results]))
+    with_steps = [replace(each, repeated_steps=repeated.get(each.id, ())) for each in results]
+    descendants = set(previewed.descendants).difference(ids)
+    dependents = set(previewed.dependents).difference(ids, descendants)
+    return _encode(ResultsAnswer(with_steps, len(descendants), len(dependents), len(previewed.with_cleanups)))
 
 
 def result_json(job_id: int, outcome: Outcome) -> bytes:

@@ -47,7 +47,8 @@ def test_each_role_holds_only_in_the_queues_of_its_group(node):
 def test_whoami_lists_the_rights_of_each_group(node):
     who = node.call("ann", "GET", "/whoami").json
     assert (who["name"], who["roles"]) == ("ann@x", ["operator", "viewer"])
-    assert who["grants"] == [{"roles": ["viewer"], "queues": None}, {"roles": ["operator"], "queues": ["mail-*"]}]
+    grants = [(each["roles"], each["queues"], "POST /jobs/purge" in each["routes"]) for each in who["grants"]]
+    assert grants == [(["viewer"], None, False), (["operator"], ["mail-*"], True)]
 
 
 def test_a_ticket_has_only_roles_that_hold_in_all_its_queues(node):

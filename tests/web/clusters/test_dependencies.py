@@ -214,6 +214,19 @@ def test_a_pause_fails_while_a_cluster_with_a_waiting_job_of_the_queue_is_down(t
         two.start_ready()
 
 
+def test_a_dry_run_counts_descendants_and_a_location_arrives_in_the_other_cluster(two: Two) -> None:
+    with Client(two.north.url) as client:
+        client.enqueue(queue="south-family")
+        job = client.dequeue(queue="south-family")
+        client.progress(job, enqueue=[{"queue": "south-family"}] * 2, children="parts")
+        found = two.north.call("POST", "/jobs/cancel", {"ids": [job.id], "dry_run": True})
+        assert found.body == {"results": [{"id": job.id, "status": "IN_PROGRESS"}], "cancelled_descendants": 2}
+        located = {"id": job.id, "lease_token": job.lease_token, "frames": "here", "held_seconds": 0}
+        two.north.call("POST", "/consumers/check-in", {"jobs": [located]})
+        assert client.explain(job).location.frames == "here"
+        client.purge(job, force=True)
+
+
 def test_an_erasure_reaches_both_clusters(two: Two) -> None:
     """By filter and by id, whichever node is asked."""
     with Client(two.south.url) as client:

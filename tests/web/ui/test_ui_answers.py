@@ -186,7 +186,7 @@ def test_a_new_payload_outdates_the_open_dialog_and_the_note(q, open_page):
     expect(dialog).to_contain_text("Pay 10 euros?")
     q.update(1, payload=5_000)
     send(dialog, "true")
-    expect(dialog.get_by_role("alert")).to_contain_text("payload has changed")
+    expect(dialog.get_by_role("alert")).to_contain_text("Payload: 5000")
     assert not q.get(1).steps
     page.reload()
     expect(open_dialog(page, ANSWER)).to_contain_text("The job was changed after its note")

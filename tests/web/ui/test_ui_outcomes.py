@@ -132,14 +132,6 @@ def test_a_redrive_asks_before_it_leaves_a_step_failed_and_offers_no_internal_na
     expect(question).to_have_count(0)
 
 
-@pytest.mark.parametrize("action", ["Cancel…", "Purge…"])
-def test_the_dialog_of_a_parent_counts_the_children_that_are_cancelled(q, open_page, action):
-    q.enqueue()
-    q.release(q.dequeue(), children="pack", enqueue=[{}] * 3)
-    dialog = open_dialog(open_page(f"http://{q.address}/ui#/jobs/1"), action)
-    expect(dialog).to_contain_text("Its 3 unfinished children are cancelled, too.")
-
-
 def test_a_late_dry_run_for_other_statuses_does_not_count(q, open_page):
     given_dead_jobs(q, 1)
     q.enqueue_many([{}] * 40)
@@ -184,7 +176,7 @@ def test_a_purge_of_selected_jobs_is_refused_if_one_was_redriven_meanwhile(q, op
     expect(dialog.locator("[type=submit]")).to_have_text("Purge 2 jobs")
     q.redrive(2)
     submit(dialog)
-    expect(dialog.get_by_role("alert")).to_contain_text("job 2 was started again meanwhile")
+    expect(dialog.get_by_role("alert")).to_contain_text("Job 2: Unfinished")
     assert statuses(q, 1, 2) == ["DEAD", "QUEUED"]
     q.purge(2)
     submit(dialog)
@@ -210,5 +202,5 @@ def test_a_purge_of_a_dead_job_is_refused_if_it_was_redriven_meanwhile(q, open_p
     dialog = open_dialog(open_page(f"http://{q.address}/ui#/jobs/1"), "Purge…")
     q.redrive(1)
     submit(dialog)
-    expect(dialog.get_by_role("alert")).to_contain_text("job 1 was started again meanwhile")
+    expect(dialog.get_by_role("alert")).to_contain_text("Status: Unfinished")
     assert q.get(1).status == "QUEUED"

@@ -57,8 +57,10 @@ def tally(state: Records, job: Record, names: Collection[str] | None = None) -> 
     groups = [ids for name, ids in groups_of(job).items() if names is None or name in names]
     by_id = {each: standing(state, ids, each) for ids in groups for each in ids}
     counts = [[*by_id.values()].count(kind) for kind in ("concluded", "failed", "unfinished")]
-    failed = sorted(each for each, kind in by_id.items() if kind == "failed")[: constants.FAILED_CHILDREN_SHOWN]
-    return Tally(len(by_id), counts[0], counts[1], counts[2], failed) if by_id else None
+    failed = sorted(each for each, kind in by_id.items() if kind == "failed")
+    cancelled = sum(child["status"] == "CANCELLED" for child in map(state.find, failed) if child)
+    first_failed = failed[: constants.FAILED_CHILDREN_SHOWN]
+    return Tally(len(by_id), counts[0], counts[1], counts[2], first_failed, cancelled) if by_id else None
 
 
 def plan(state: Records, action: str, ids: list[int]) -> None:

@@ -145,7 +145,7 @@ def _graph(state: State, job: Record, reach: Reach | None) -> Record:
         {name: other[name] for name in ("id", "type", "status", "queue")}
         | {"depends_on": parents_of(other), "parent_id": other["origin"].parent_id if other["origin"] else 0}
         | {"children": children.tally(state, other)}
-        | {"reason": _kind_of_wait(other)}
+        | {"reason": _listed_reason(other)}
         for other in known
         if other["id"] in found
     ]
@@ -200,6 +200,7 @@ def _holders(state: State, job: Record, reasons: list[str], reach: Reach | None)
 def _explanation(why: results.Explanation) -> Record:
     """An explanation without its hints that are not part of the replicated state, or are only estimates."""
     hints = {"attended_ms", "refusal", "busy_with", "busy_limit_key", "busy_fairness_key", "failing_child"}
+    hints |= {"frames", "frames_age_ms"}
     shown = {name: value for name, value in asdict(why).items() if name not in hints}
     return shown | {"reasons": [reason for reason in why.reasons if reason != "spawn_refused"]}
 
@@ -243,6 +244,12 @@ def _why_later(job: Record) -> str:
     if job["waits_for"] in children.groups_of(job):
         return "children"
     return "asleep" if job["waits_for"] else "backing_off" if is_backing_off(job) else "delayed"
+
+
+def _listed_reason(job: Record) -> str:
+    if job["status"] == "BLOCKED" and needs_place(job) and not (job["parents"] and job["parents"].waits_for):
+        return "at_once"
+    return _kind_of_wait(job)
 
 
 def _kind_of_wait(job: Record) -> str:

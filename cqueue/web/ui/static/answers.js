@@ -1,11 +1,13 @@
 /** The dialogs that send a value to a waiting job, or replace one. A value goes only to the wait that the user saw. */
 
-import { change, look, lookLatest } from "./api.js";
+import { change, look } from "./api.js";
+import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
-import { clock, stepLabel } from "./format.js";
+import { clock, described, stepLabel } from "./format.js";
+import { payloadFact, phaseOf, readJob, stepsFact } from "./job-facts.js";
 import { joined } from "./json.js";
 import { plainConsent } from "./plain-values.js";
-import { button, field, openDialog, toast } from "./widgets.js";
+import { button, field, shortened, toast } from "./widgets.js";
 
 /** What a value does to each kind of wait. The nodes store a sleep like a wait for one answer with a timeout. */
 const KINDS = {
@@ -51,24 +53,39 @@ function kindOf(job, why, { names }) {
 }
 
 /** Each name that would end a wait, except those of children: [{name, wait, kind}]. */
-function openNames(job, why) {
+function openNames({ job, why }) {
   const waits = waitsOf(job).filter(({ names }) => !Object.hasOwn(why.gathers ?? {}, names[0]));
   return waits.flatMap((wait) => wait.names.map((name) => ({ name, wait, kind: kindOf(job, why, wait) })));
 }
 
-const verbOf = (open) => (open.every(({ kind }) => kind === open[0].kind) ? open[0].kind : KINDS.asleep).verb;
+const verbOf = (open) => (open.every(({ kind }) => kind === open[0].kind) ? open[0]?.kind : KINDS.asleep)?.verb;
 
-/** The button for a job that waits for a value; otherwise nothing. why: the job's explanation. */
-export function answerButton(job, why, path, refresh) {
-  const open = job.waiting_for ? openNames(job, why) : [];
+/** The button for a job that waits for a value; otherwise nothing. shown: as `readJob` returns it. */
+export function answerButton(shown, path, refresh) {
+  const open = shown.job.waiting_for ? openNames(shown) : [];
   if (open.length === 0) return null;
   const isAsking = open.some(({ kind }) => kind === KINDS.answer);
+  const withNote = async (state) => ({ ...state, note: await latestNote(state.job, path) });
+  const read = async () => withNote(await readJob(path));
   async function ask() {
     const view = location.href;
-    const note = await latestNote(job, path);
-    if (location.href === view) answer(job, open, note, path, refresh);
+    const basis = { shown: await withNote(shown), read, facts: factsOfWait };
+    if (location.href === view) openDialog(basis, (state) => answerForm(state, path, refresh));
   }
   return button(`${verbOf(open)}…`, ask, { kind: isAsking ? "primary" : "" });
+}
+
+/** The number of a wait does not show that another of its names was answered, or that a redrive has asked anew. */
+function factsOfWait(state, { typed, shown }) {
+  const { job } = state;
+  const name = typed.get("name") ?? openNames(shown)[0]?.name;
+  const waits = waitsOf(job).filter(({ names }) => !name || names.includes(name));
+  const details = waits.map(({ names, until }) => [names, until, names.map((each) => nextNumber(job, each))]);
+  return {
+    Wait: ["the wait that you saw has ended or changed", details],
+    Status: job.cancel_requested ? "Being cancelled" : phaseOf(job),
+    ...payloadFact(state),
+  };
 }
 
 /**
@@ -91,7 +108,19 @@ async function latestNote(job, path) {
 const valueInput = (attributes) =>
   h("textarea", { name: "value", rows: 3, required: true, spellcheck: "false", class: "code", ...attributes });
 
-function answer(job, open, note, path, refresh) {
+function answerForm(state, path, refresh) {
+  const { job, note } = state;
+  const open = openNames(state);
+  const isOver = ENDED.includes(job.status) || job.cancel_requested;
+  const value = valueInput({ placeholder: "true" });
+  const valueFields = [
+    field("Value", value, 'any JSON value, such as true, 3 or "a string"'),
+    plainConsent(JSON.stringify(job), value),
+  ];
+  if (isOver || open.length === 0) {
+    const obstacle = isOver ? "the job was cancelled or has ended" : "the job waits for no value now";
+    return { title: `Answer job ${job.id}`, fields: valueFields, submit: "Answer", obstacle };
+  }
   const hasChoice = open.length > 1;
   const labelOf = ({ name }) => stepLabel(`${name}#${nextNumber(job, name)}`.replace(/#1$/, ""));
   const options = open.map((one) => h("option", { value: one.name }, labelOf(one)));
@@ -102,35 +131,29 @@ function answer(job, open, note, path, refresh) {
     const text = chosen()?.kind.text(chosen().wait) ?? "waits for several names. Choose the one that you mean.";
     about.textContent = `Job ${job.id} ${text}`;
   };
-  const value = valueInput({ placeholder: "true" });
   names.onchange = describe;
   describe();
-  openDialog({
+  return {
     title: hasChoice ? `${verbOf(open)}: job ${job.id}` : `${verbOf(open)}: ${labelOf(open[0])}`,
     text: about,
     fields: [
       note,
       hasChoice && field("Name", names, "the job learns which name you chose, even if the value is false"),
-      field("Value", value, 'any JSON value, such as true, 3 or "a string"'),
-      plainConsent(JSON.stringify(job), value),
+      valueFields,
     ],
     submit: verbOf(open),
-    onSubmit: async () => {
-      const { status } = await sendTo(chosen(), value.value, job, path).finally(refresh);
+    onSubmit: async (_latest, check) => {
+      const { status } = await sendTo(chosen().name, value.value, job, path, check).finally(refresh);
       const sent = `The value for ${labelOf(chosen())} was sent to job ${job.id}`;
       if (ENDED.includes(status)) toast(`${sent}, but that job has ended. A redrive would use the value`, "bad");
       else toast(sent);
     },
-  });
+  };
 }
 
 /** Send a value to one wait. With the number of that wait, the node refuses the value once the wait has ended. */
-async function sendTo({ name, wait }, value, job, path) {
-  const send = async (as) => {
-    const body = joined({ name: as }, "value", value);
-    await checkStillOpen(wait, job, path);
-    return change("POST", `${path}/answer`, body);
-  };
+async function sendTo(name, value, job, path, check) {
+  const send = (as) => change("POST", `${path}/answer`, joined({ name: as }, "value", value));
   const number = nextNumber(job, name);
   if (number > 1) return send(`${name}#${number}`);
   try {
@@ -140,44 +163,39 @@ async function sendTo({ name, wait }, value, job, path) {
   } catch (error) {
     if (!OF_THE_NUMBER.includes(error.code)) throw error;
   }
+  await check();
   return send(name);
 }
 
-/**
- * A number does not show that another name of the same wait was answered, that a redrive has asked anew, or that the
- * job has ended or has another payload.
- */
-async function checkStillOpen(wait, shown, path) {
-  const job = await lookLatest(path);
-  const isThere = waitsOf(job).some(({ names, until }) => until === wait.until && `${names}` === `${wait.names}`);
-  const hasSameNumbers = wait.names.every((name) => nextNumber(job, name) === nextNumber(shown, name));
-  if (ENDED.includes(job.status) || job.cancel_requested) throw notSent("the job was cancelled or has ended");
-  if (!isThere || !hasSameNumbers) throw notSent("this wait has ended or changed");
-  if (JSON.stringify(job.payload) !== JSON.stringify(shown.payload)) throw notSent("the job's payload has changed");
+/** The form to correct a stored answer, such as one that does not fit the type that the job expects. */
+export function replaceAnswer(shown, path, refresh) {
+  openDialog({ shown, read: () => readJob(path), facts: factsOfAnswer }, ({ job }) => {
+    const options = answersOf(job).map(({ name }) => h("option", { value: name }, stepLabel(name)));
+    const name = h("select", { name: "name", "data-chosen": true }, options.toReversed());
+    const value = valueInput();
+    return {
+      title: `Replace an answer of job ${job.id}`,
+      text:
+        "A waiting job runs again at once. A failed job also needs a redrive. " +
+        "Steps that have used the old value do not run again.",
+      fields: [
+        field("Stored answer", name),
+        field("Value", value, "any JSON value"),
+        plainConsent(JSON.stringify(job), value),
+      ],
+      submit: "Replace",
+      onSubmit: async () => {
+        await change("POST", `${path}/answer`, joined({ name: name.value, replace: true }, "value", value.value));
+        toast(`The answer ${stepLabel(name.value)} of job ${job.id} is replaced`);
+        refresh();
+      },
+    };
+  });
 }
 
-const notSent = (why) => new Error(`${why} meanwhile, so nothing was sent. Close this dialog, and check the job`);
-
-/** The form to correct a stored answer, such as one that does not fit the type that the job expects. */
-export function replaceAnswer(job, path, refresh) {
-  const options = answersOf(job).map(({ name }) => h("option", { value: name }, stepLabel(name)));
-  const name = h("select", { name: "name" }, options.toReversed());
-  const value = valueInput();
-  openDialog({
-    title: `Replace an answer of job ${job.id}`,
-    text:
-      "A waiting job runs again at once. A failed job also needs a redrive. " +
-      "Steps that have used the old value do not run again.",
-    fields: [
-      field("Stored answer", name),
-      field("Value", value, "any JSON value"),
-      plainConsent(JSON.stringify(job), value),
-    ],
-    submit: "Replace",
-    onSubmit: async () => {
-      await change("POST", `${path}/answer`, joined({ name: name.value, replace: true }, "value", value.value));
-      toast(`The answer ${stepLabel(name.value)} of job ${job.id} is replaced`);
-      refresh();
-    },
-  });
+/** A step that has run meanwhile has used the old value. */
+function factsOfAnswer({ job }, { typed }) {
+  const answer = answersOf(job).find(({ name }) => name === typed.get("name"));
+  const value = answer && shortened(described(JSON.stringify(answer.value)));
+  return { "Its value": [value, answer], Status: phaseOf(job), ...stepsFact(job) };
 }

@@ -131,7 +131,10 @@ class Silence extends Error {}
 export const look = async (path, query = {}) => (await looked(path, query)).json;
 
 /** Read what the leader has now, to check that a dialog is still up to date. */
-export const lookLatest = async (path) => (await call("GET", path, {})).json;
+export const lookLatest = async (path, query) => (await lookedLatest(path, query)).json;
+
+/** The same with its text: {json, text}. */
+export const lookedLatest = (path, query) => call("GET", path, { query });
 
 /** The same as `look`, with its text: {json, text}. */
 export function looked(path, query = {}) {

@@ -2,6 +2,7 @@
 
 import { change, lookLatest } from "./api.js";
 import { otherClusters } from "./clusters.js";
+import { openDialog, UNCHECKED } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { count, many, words } from "./format.js";
 import { bodyOf, STATUSES, statusWords, worded } from "./filter.js";
@@ -9,7 +10,7 @@ import { allOf } from "./listing.js";
 import { addCounts, preview, skippedWords } from "./preview.js";
 import { counted, existing, planned } from "./search.js";
 import { may } from "./session.js";
-import { badge, button, openDialog, toast } from "./widgets.js";
+import { badge, button, toast } from "./widgets.js";
 
 /**
  * statuses: those that the action applies to; chosen: those that it suggests if the filter names none; body: what a
@@ -58,7 +59,7 @@ const VERBS = {
 
 /** A button that moves the dead letters of a queue back to it. jobs: their number. */
 export const moveBackButton = (filter, jobs, onDone, attributes = {}) =>
-  may("POST /jobs/update") && jobs > 0 && button(`Move back to ${filter.dead_letter_source}…`, () => ask("move back", filter, onDone), attributes);
+  may("POST /jobs/update", filter.dead_letter_source) && jobs > 0 && button(`Move back to ${filter.dead_letter_source}…`, () => ask("move back", filter, onDone), attributes);
 
 /** Those of dead jobs and dead letters, which a redrive covers if its filter names no status. */
 const DIED = ["DEAD", ...VERBS["move back"].statuses];
@@ -79,7 +80,7 @@ const phrase = (verb, jobs) => (verb === "run now" ? `Run ${jobs} now` : `${word
 
 /** A button for an action on all jobs that match; nothing if the caller may not do it or no job can match. */
 export const bulkButton = (verb, filter, onDone, attributes = {}) =>
-  may(`POST /jobs/${routeOf(verb)}`) &&
+  may(`POST /jobs/${routeOf(verb)}`, filter.queue) &&
   statusesOf(verb, filter).length > 0 &&
   (VERBS[verb].isOffered?.(filter) ?? true) &&
   button(`${words(verb)}…`, () => ask(verb, filter, onDone), { kind: kindOf(verb), title: phrase(verb, "all jobs that match"), "data-bulk": true, ...attributes });
@@ -87,8 +88,8 @@ export const bulkButton = (verb, filter, onDone, attributes = {}) =>
 /** A button for an action on those of these jobs to which it applies. Only its dialog can tell how many will change. */
 export function selectedButton(verb, jobs, onDone) {
   const { statuses, spares } = VERBS[verb];
-  const chosen = jobs.filter((job) => statuses.includes(job.status) && !spares?.(job));
-  return may(`POST /jobs/${routeOf(verb)}`) && chosen.length > 0 && button(`${phrase(verb, "selected")}…`, () => askSelected(verb, chosen, onDone), { kind: kindOf(verb), "data-key": verb });
+  const chosen = jobs.filter((job) => statuses.includes(job.status) && !spares?.(job) && may(`POST /jobs/${routeOf(verb)}`, job.queue));
+  return chosen.length > 0 && button(`${phrase(verb, "selected")}…`, () => askSelected(verb, chosen, onDone), { kind: kindOf(verb), "data-key": verb });
 }
 
 /** Let the title and the button of a dialog say what will happen. */
@@ -99,38 +100,51 @@ function rename(dialog, what, isPossible) {
 
 const hasEnded = (job) => !VERBS.cancel.statuses.includes(job.status) || Boolean(job.dead_letter_source);
 
-/** Throw if a job that the user saw as finished, or as a dead letter, is alive again. A purge by id would delete it. */
-export async function checkNoneRevived(shown) {
-  const latestOf = ({ id }) => lookLatest(`/jobs/${id}`).catch((error) => (error.code === "gone" ? null : Promise.reject(error)));
-  const latest = await Promise.all(shown.filter(hasEnded).map(latestOf));
-  const revived = latest.find((job) => job && !hasEnded(job));
-  if (revived) throw new Error(`job ${revived.id} was started again meanwhile, so nothing was purged. Close this dialog, and check the job`);
+/** A request by id would delete a job that was started again, or wake one that now sleeps. The node checks the rest. */
+function basisOf(verb, shown) {
+  const { spares } = VERBS[verb];
+  if (verb !== "purge" && !spares) return UNCHECKED;
+  const latestOf = (job) => lookLatest(`/jobs/${job.id}`).catch((error) => (error.code === "gone" ? { ...job, isDeleted: true } : Promise.reject(error)));
+  function factOf(job) {
+    if (spares) return spares(job) ? `waits for ${job.waiting_for}, and is left out` : "";
+    if (job.dead_letter_source) return "Dead letter";
+    return hasEnded(job) ? words(job.status) : "Unfinished";
+  }
+  // No action can harm a job that was deleted.
+  const facts = (jobs, before) => Object.fromEntries(jobs.map((job, at) => [`Job ${job.id}`, factOf(job.isDeleted ? before.shown[at] : job)]));
+  return { shown, read: () => Promise.all(shown.map(latestOf)), facts };
 }
 
 /** Ask, and apply the action to these jobs. onDone as below. */
 function askSelected(verb, selected, onDone) {
+  const isCovered = (job) => !job.isDeleted && !VERBS[verb].spares?.(job);
+  openDialog(basisOf(verb, selected), (jobs = selected) => selectedForm(verb, jobs.filter(isCovered), onDone));
+}
+
+function selectedForm(verb, selected, onDone) {
   // A purged clean-up no longer protects its job, which a dry run does not foresee. So that job comes first.
   const ids = selected.map((job) => job.id).sort((a, b) => a - b);
   const most = phrase(verb, `up to ${many(ids.length, "job")}`);
   const request = { ids, ...VERBS[verb].body?.(), ...(verb === "purge" && selected.some((job) => job.status === "IN_PROGRESS") && { force: true }) };
   let isRunning = false;
+  let dialog = null;
   const foreseen = preview((jobs) => {
     const what = Number.isFinite(jobs) ? phrase(verb, many(Math.min(jobs, ids.length), "job")) : most;
-    rename(dialog, what, jobs !== 0 && !isRunning);
+    if (dialog) rename(dialog, what, jobs !== 0 && !isRunning);
   });
-
-  async function send() {
-    const choices = await foreseen.choices();
-    if (verb === "purge") await checkNoneRevived(selected);
-    return change("POST", `/jobs/${routeOf(verb)}`, { ...request, ...choices });
-  }
-
-  const dialog = openDialog({
+  const send = async () => change("POST", `/jobs/${routeOf(verb)}`, { ...request, ...(await foreseen.choices()) });
+  return {
     title: `${most}?`,
     text: VERBS[verb].text,
     fields: foreseen.element,
+    inputs: foreseen.inputs,
     submit: most,
     kind: isHarmful(verb) ? "danger" : "primary",
+    obstacle: ids.length === 0 && "none of the jobs is left",
+    onOpen: (opened) => {
+      dialog = opened;
+      if (ids.length > 0) foreseen.show(routeOf(verb), request);
+    },
     onSubmit: async () => {
       isRunning = true;
       const { results } = await send().finally(() => (isRunning = false));
@@ -140,8 +154,7 @@ function askSelected(verb, selected, onDone) {
       toast(`${many(ids.length - refused.length, "job is", "jobs are")} ${VERBS[verb].done}${refused.length ? `; ${count(refused.length)} refused` : ""}`, refused.length ? "bad" : "good");
       onDone();
     },
-  });
-  foreseen.show(routeOf(verb), request);
+  };
 }
 
 /** Open the dialog. onDone: called after the jobs were changed. */
@@ -180,7 +193,8 @@ export function ask(verb, filter, onDone) {
     return { jobs: found.reduce((sum, one) => sum + one.jobs, 0), isAll: found.every((one) => one.isAll), ids: found.flatMap((one) => one.ids ?? []) };
   };
 
-  const dialog = openDialog({
+  // The action covers only the jobs that were counted and still match, and the preview checks itself.
+  const dialog = openDialog(UNCHECKED, () => ({
     title: `${words(verb)} jobs?`,
     text: [text, worded(filter) && ` Only jobs ${worded(filter)}.`],
     fields: [error, statuses.length > 1 && !isOfDied(verb, filter) && choice, foreseen.element, state, otherClusters()],
@@ -217,7 +231,7 @@ export function ask(verb, filter, onDone) {
         onDone();
       }
     },
-  });
+  }));
   dialog.addEventListener("close", () => (isClosed = true));
 
   /** Show how many of the chosen jobs will be changed. Without that number, nothing can be confirmed. */

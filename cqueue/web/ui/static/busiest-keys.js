@@ -1,12 +1,13 @@
 /** The busiest limit keys and fairness keys of a queue, with the actions that hold back one limit key. */
 
 import { change, look, lookLatest } from "./api.js";
+import { openDialog } from "./dialog.js";
 import { fill, h, heldKeys } from "./dom.js";
 import { count, span, words } from "./format.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
-import { attempt, badge, button, card, complain, editedOver, field, openDialog, table, toast } from "./widgets.js";
+import { attempt, badge, button, card, changeExisting, complain, editedOver, field, table, toast } from "./widgets.js";
 
 const COLUMNS = [
   { title: "Key", line: true },
@@ -17,8 +18,12 @@ const COLUMNS = [
   { title: "Actions", unseen: true, number: true },
 ];
 const PARTIAL = "From a sample: keys may be missing, and all figures but “Queued” may be too low";
+const FAIRNESS_KEY = "fairness key; only a limit key can be paused or limited";
 const ROWS_SHOWN = 5;
 const EVERY_MS = 5_000;
+/** A finger does not hover, so nothing shows that the user is about to press a button. */
+const STEADY = navigator.maxTouchPoints > 0 ? "always" : true;
+const jobsOf = (key) => key.in_progress + key.queued;
 
 /** An element that keeps itself up to date; it is hidden without keys. path: that of the queue. */
 export function busiestKeys(queue, path, signal) {
@@ -30,20 +35,29 @@ export function busiestKeys(queue, path, signal) {
     return refresh();
   }
 
+  function sortAgain() {
+    for (const shown of element.querySelectorAll("tbody tr")) shown.remove();
+    return refresh();
+  }
+
   async function refresh() {
     try {
       const { keys, is_partial: isPartial } = await look(`${path}/keys`);
       const needsAttention = (key) => key.paused || key.failing || limits(key);
       const held = heldKeys(element);
-      const isWanted = (key, at) => showsAll || at < ROWS_SHOWN || needsAttention(key) || held.includes(idOf(key));
-      const shown = keys.filter(isWanted);
+      const holdsMostSlots = (key) => key === keys[0] && key.in_progress > 1;
+      const isTop = (key, at) => showsAll || at < ROWS_SHOWN || holdsMostSlots(key) || needsAttention(key);
+      const sorted = keys.toSorted((one, other) => jobsOf(other) - jobsOf(one));
+      const shown = sorted.filter((key, at) => isTop(key, at) || held.includes(idOf(key)));
+      const isOutdated = STEADY === "always" && held.some((id, at) => id !== (shown[at] && idOf(shown[at])));
+      const sort = isOutdated && button("Sort again", sortAgain, { kind: "small", "data-key": "sort" });
       const rows = shown.map((one) => row(one, queue, path, refresh));
       const more = shown.length < keys.length && button(`Show all ${keys.length}`, showAll, { kind: "small" });
       element.hidden = !keys.length;
       fill(
         element,
         keys.length > 0 &&
-          card("Busiest keys", isPartial && PARTIAL, table("Keys", COLUMNS, rows, { isSteady: true }), more),
+          card("Busiest keys", isPartial && PARTIAL, table("Keys", COLUMNS, rows, { isSteady: STEADY }), more, sort),
       );
     } catch (error) {
       // The queue may not exist.
@@ -69,8 +83,8 @@ function row(one, queue, path, refresh) {
   const [kind] = one.kinds;
   const jobs = (filter) => to(["jobs"], { queue, [kind]: one.key, ...filter });
   const link = (number, filter) => (number ? h("a", { href: jobs(filter) }, count(number)) : "0");
-  const mayChange = kind === "limit_key" && may("POST /queues/{name}/keys/pause");
-  const hint = h("span", { class: "hint" }, kind === "limit_key" ? limits(one) : "fairness key");
+  const mayChange = kind === "limit_key" && may("POST /queues/{name}/keys/pause", queue);
+  const hint = h("span", { class: "hint" }, kind === "limit_key" ? limits(one) : FAIRNESS_KEY);
   return {
     key: idOf(one),
     cells: [
@@ -88,7 +102,7 @@ function actions(one, path, refresh) {
   const verb = one.paused ? "resume" : "pause";
   const label = `${words(verb)} ${one.key}`;
   async function toggle() {
-    const send = () => change("POST", `${path}/keys/${verb}`, { limit_key: one.key });
+    const send = () => changeExisting(path, `keys/${verb}`, { limit_key: one.key });
     if (await attempt(label, send, `${one.key} is ${verb}d`)) await refresh();
   }
   return [
@@ -99,20 +113,24 @@ function actions(one, path, refresh) {
 }
 
 function edit(one, path, refresh) {
-  const most = h("input", { name: "max_in_progress", type: "number", min: 0, value: one.max_in_progress });
-  const rate = h("input", { name: "rate_per_second", type: "number", min: 0, step: "any", value: one.rate_per_second });
-  openDialog({
-    title: `Limit ${one.key}`,
-    text: "If a field is empty, the queue's limit for each key applies. 0 means no limit.",
-    fields: [h("div", { class: "fields" }, field("In progress at most", most), field("Delivered per second", rate))],
-    submit: "Save",
-    onSubmit: async () => {
-      await lookLatest(path); // The change would create a queue that was deleted meanwhile.
-      const { keys } = await lookLatest(`${path}/keys`);
-      const latest = keys.find((key) => idOf(key) === idOf(one)) ?? {};
-      await change("POST", `${path}/keys/limit`, { limit_key: one.key, ...editedOver(latest, [most, rate]) });
-      toast(`The limits of ${one.key} are saved`);
-      refresh();
-    },
+  async function read() {
+    await lookLatest(path); // The change would create a queue that was deleted meanwhile.
+    const { keys } = await lookLatest(`${path}/keys`);
+    return keys.find((key) => idOf(key) === idOf(one)) ?? {};
+  }
+  openDialog({ shown: one, read }, (own) => {
+    const number = (name, more) => h("input", { name, type: "number", min: 0, value: own[name], ...more });
+    const [most, rate] = [number("max_in_progress"), number("rate_per_second", { step: "any" })];
+    return {
+      title: `Limit ${one.key}`,
+      text: "If a field is empty, the queue's limit for each key applies. 0 means no limit.",
+      fields: [h("div", { class: "fields" }, field("In progress at most", most), field("Delivered per second", rate))],
+      submit: "Save",
+      onSubmit: async (latest) => {
+        await change("POST", `${path}/keys/limit`, { limit_key: one.key, ...editedOver(latest, [most, rate]) });
+        toast(`The limits of ${one.key} are saved`);
+        refresh();
+      },
+    };
   });
 }

@@ -1,12 +1,13 @@
 /** The nodes: whether they can be written, which one leads, and how far each is. Each node describes itself. */
 
-import { change, isElsewhere, look } from "./api.js";
+import { change, isElsewhere, look, lookLatest } from "./api.js";
+import { openDialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { count } from "./format.js";
 import { health, judged, views } from "./health.js";
 import { keepFresh } from "./live.js";
 import { may } from "./session.js";
-import { badge, button, complain, facts, field, head, openDialog, table, toast } from "./widgets.js";
+import { badge, button, complain, facts, field, head, table, toast } from "./widgets.js";
 
 const MODES = {
   memory: "In memory: a restart loses all jobs",
@@ -100,23 +101,21 @@ function row(id, seen, told, { committed, canTransfer, refresh }) {
   };
 }
 
-function transfer(id, seen, refresh) {
-  const others = seen.members.filter((one) => one.id !== seen.leader);
-  const to = h(
-    "select",
-    { name: "to" },
-    h("option", { value: "" }, "The most up-to-date node"),
-    others.map((one) => h("option", { value: one.id, selected: one.id === id }, one.id)),
-  );
-  openDialog({
-    title: "Transfer leadership?",
-    text: "Writes pause for a few milliseconds. No data is lost.",
-    fields: [field("To", to)],
-    submit: "Transfer",
-    onSubmit: async () => {
-      const { leader } = await change("POST", "/cluster/transfer", to.value ? { to: to.value } : {}, { keyed: false });
-      toast(`${leader} leads`);
-      refresh();
-    },
+function transfer(id, shown, refresh) {
+  const basis = { shown, read: () => lookLatest("/cluster"), facts: ({ leader }) => ({ Leader: leader }) };
+  openDialog(basis, ({ members, leader }) => {
+    const others = members.filter((one) => one.id !== leader).map((one) => h("option", { value: one.id, selected: one.id === id }, one.id));
+    const to = h("select", { name: "to", "data-chosen": true }, h("option", { value: "" }, "The most up-to-date node"), others);
+    return {
+      title: "Transfer leadership?",
+      text: `${leader ?? "No node"} leads now. Writes pause for a few milliseconds. No data is lost.`,
+      fields: [field("To", to)],
+      submit: "Transfer",
+      onSubmit: async () => {
+        const answer = await change("POST", "/cluster/transfer", to.value ? { to: to.value } : {}, { keyed: false });
+        toast(`${answer.leader} leads`);
+        refresh();
+      },
+    };
   });
 }

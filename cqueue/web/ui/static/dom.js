@@ -41,8 +41,8 @@ const ICONS = {
 /** A drawing beside a text; screen readers skip it. */
 export const icon = (name) => svg("svg", { viewBox: "0 0 24 24", class: "icon", "aria-hidden": "true" }, svg("path", { d: ICONS[name] }));
 
-/** Matches a table or list with `data-steady` while the pointer or the focus is in it. */
-const HELD = "[data-steady]:is(:hover, :focus-within)";
+/** Matches a table or list with `data-steady` while the pointer or the focus is in it, and one that is always steady. */
+const HELD = '[data-steady]:is(:hover, :focus-within, [data-steady="always"])';
 /** Matches the parent of its rows. */
 const ROWS = `${HELD} tbody, ${HELD}:not(.table)`;
 

@@ -1,14 +1,15 @@
 /** The form to enqueue a job: a new one, or one with all options of another job. */
 
 import { change, invalid } from "./api.js";
+import { openDialog, UNCHECKED } from "./dialog.js";
 import { h, icon } from "./dom.js";
 import { UNTYPED } from "./format.js";
 import { joined, objectIn } from "./json.js";
 import { plainConsent } from "./plain-values.js";
 import { go } from "./router.js";
-import { may } from "./session.js";
+import { firstQueue, may } from "./session.js";
 import { suggestions } from "./suggestions.js";
-import { field, openDialog, toast } from "./widgets.js";
+import { field, toast } from "./widgets.js";
 
 /** Fields of a job that an enqueue does not take. Others without a field in the form are shown as JSON. */
 const STATE = new Set(["id", "status", "payload", "created_at", "attempt", "lease_token", "lease_expires_at", "consumer", "finished_at", "result", "run_at", "slot_at", "expires_at", "cancel_requested", "progress", "errors", "steps", "step_errors", "waits", "uncounted_attempts", "waiting_for", "dead_letter_source", "last_error", "cancelled_dependents", "parent_id", "payload_updated", "enqueued", "cleanup_id", "cleanup_of", "parked", "own_values", "skipped_children", "repeated_answers", "given_up_by", "kept_answers", "started_at", "reason", "tries", "successor_id", "excused_steps", "rewound_at"]);
@@ -16,7 +17,7 @@ const IN_FORM = new Set(["queue", "type", "priority", "max_attempts", "tags", "u
 
 /** A button that opens the form; nothing if the caller may not enqueue. given: fields of an enqueue; payload: JSON text. */
 export const enqueueButton = (text = "Enqueue", given = {}, payload = "{}") =>
-  may("PUT /jobs/enqueue") && h("button", { type: "button", class: "button", onclick: () => open(given, payload) }, icon("plus"), text);
+  may("PUT /jobs/enqueue", given.queue) && h("button", { type: "button", class: "button", onclick: () => open(given, payload) }, icon("plus"), text);
 
 /** The fields of an enqueue for a job like this one, except its payload. */
 export function optionsOf(job) {
@@ -30,7 +31,7 @@ export const added = ({ id, duplicate }) => (duplicate ? `Nothing was added: job
 
 function open(given, text) {
   const others = Object.fromEntries(Object.entries(given).filter(([name]) => !IN_FORM.has(name)));
-  const queue = h("input", { name: "queue", value: given.queue ?? "default", required: true, maxlength: 128, list: "queue-names", spellcheck: "false" });
+  const queue = h("input", { name: "queue", value: given.queue ?? firstQueue("PUT /jobs/enqueue"), required: true, maxlength: 128, list: "queue-names", spellcheck: "false" });
   const type = h("input", { name: "type", value: given.type, maxlength: 128, placeholder: `none: ${UNTYPED}`, list: "type-names", spellcheck: "false" });
   const payload = h("textarea", { name: "payload", rows: 6, spellcheck: "false", class: "code" }, text);
   const delay = h("input", { name: "delay_seconds", type: "number", min: 0, max: 31_622_400, step: "any", placeholder: "queue default" });
@@ -41,7 +42,8 @@ function open(given, text) {
   const order = h("input", { name: "order_key", value: given.order_key, maxlength: 128, spellcheck: "false" });
   const more = h("textarea", { name: "*", rows: 3, spellcheck: "false", placeholder: '{"fairness_key": "customer-7"}' }, Object.keys(others).length ? JSON.stringify(others, null, 2) : "");
 
-  openDialog({
+  // A new job depends only on the input.
+  openDialog(UNCHECKED, () => ({
     title: "Enqueue a job",
     fields: [
       suggestions("queue", "queue-names"),
@@ -68,7 +70,7 @@ function open(given, text) {
     ],
     submit: "Enqueue",
     onSubmit: async () => {
-      const body = { ...objectIn("*", more.value), queue: queue.value };
+      const body = { queue: queue.value };
       if (type.value) body.type = type.value;
       if (delay.value) body.delay_seconds = Number(delay.value);
       if (priority.value) body.priority = Number(priority.value);
@@ -76,11 +78,14 @@ function open(given, text) {
       if (unique.value) body.unique_key = unique.value;
       if (order.value) body.order_key = order.value;
       if (tags.value.trim()) body.tags = tagsOf(tags.value);
-      const answer = await change("PUT", "/jobs/enqueue", joined(body, "payload", payload.value));
+      const further = objectIn("*", more.value);
+      const twice = Object.keys(further).find((name) => name === "payload" || Object.hasOwn(body, name));
+      if (twice) throw invalid("*", `\`${twice}\` has its own field, so remove it here`);
+      const answer = await change("PUT", "/jobs/enqueue", joined({ ...further, ...body }, "payload", payload.value));
       toast(added(answer));
       go(["jobs", String(answer.id)]);
     },
-  });
+  }));
   payload.focus();
 }
 

@@ -12,13 +12,32 @@ export function failureText(name, error) {
   return `${name} failed: ${error.message}`;
 }
 
-/** The label of a checkbox can have several sentences. */
-const labelOf = (input) => input.labels[0].textContent.split(/[.:] /)[0];
+/** The label of a checkbox can have several sentences. `input.labels` would be empty until the form is on the page. */
+export const labelOf = (input) =>
+  (input.closest("label") ?? input.previousElementSibling).textContent.split(/[.:] /)[0];
+
+const TYPES = {
+  str: "a string",
+  int: "a whole number",
+  float: "a number",
+  bool: "true or false",
+  object: "an object",
+  array: "a list",
+  null: "null",
+};
+
+/** "str | null" → "a string or null"; "" for any other text. */
+function typeWords(text) {
+  const names = text.split(" | ");
+  return names.every((name) => Object.hasOwn(TYPES, name)) ? names.map((name) => TYPES[name]).join(" or ") : "";
+}
 
 /** {input, text} for the first field that the browser finds invalid, or null. */
 export function browserFault(form) {
   const input = form.querySelector(":is(input, select, textarea):invalid");
-  return input && { input, text: `${labelOf(input)}: ${input.validationMessage}` };
+  if (!input) return null;
+  const why = input.validity.patternMismatch && input.title ? `expected ${input.title}` : input.validationMessage;
+  return { input, text: `${labelOf(input)}: ${why}` };
 }
 
 /** The same for the field that an error points to, with labels in place of the names of the request. */
@@ -26,8 +45,11 @@ export function requestFault(form, { code, pointer = "", message }) {
   const place = pointer.slice(1);
   const inputs = [...form.querySelectorAll("[name]")];
   const named = (name) => inputs.find((each) => each.name === name);
-  const labelled = (whole, name) => (named(name) ? `“${labelOf(named(name))}”` : whole);
-  const what = message.replace(`${pointer || "the body"}: `, "").replace(/`(\w+)`/g, labelled);
+  function labelled(whole, name) {
+    const input = named(place.replace(/[^/]*$/, name)) ?? named(name);
+    return input ? `“${labelOf(input)}”` : typeWords(name) || whole;
+  }
+  const what = message.replace(`${pointer || "the body"}: `, "").replace(/`([\w |]+)`/g, labelled);
   const input =
     inputs.find(({ name }) => `${place}/`.startsWith(`${name}/`)) ??
     inputs.find(({ name }) => name.startsWith(`${place}/`)) ??

@@ -28,6 +28,8 @@ const ENCODED = /^(?:"?|…[^]*?\n)\$cqueue:([a-z0-9-]+):([^\n]+?)(?::\$cqueue:[
 /** An encoded value or text → "(encrypted, key acme-1)". Any other stays as it is. See docs/production/encryption.md. */
 export const described = (text) => text?.replace(ENCODED, "($1, key $2)");
 
+/** As in the lines that nodes take from errors. */
+const LINE_CHARS_MAX = 500;
 const TRACEBACK = "Traceback (most recent call last)";
 const EXCEPTION = /^(?:Uncaught |Exception in thread "[^"]*" |\S* ?Fatal error: )?(?:[\w$.:\\]*(?:Error|Exception|Failure)\b|panic: |fatal error: )/;
 const FAILURE = /\b(?:error|exception|fatal|panic|fail(?:ed|ure)?|cannot|unable)\b/i;
@@ -39,7 +41,8 @@ export function brief(text) {
   const lines = error.slice(Math.max(0, at)).split("\n").map((line) => line.replace(/^(?: *[|│])+ ?/, "")).filter((line) => line.trim());
   const flush = lines.filter((line) => !/^[\s+…|]/.test(line));
   const found = at < 0 ? (flush.findLast((line) => EXCEPTION.test(line)) ?? flush.findLast((line) => FAILURE.test(line)) ?? flush.at(-1)) : flush[1];
-  return (found ?? lines.at(-1) ?? error).trim();
+  const chars = [...(found ?? lines.at(-1) ?? error).trim().slice(0, 2 * LINE_CHARS_MAX + 2)];
+  return chars.length > LINE_CHARS_MAX ? `${chars.slice(0, LINE_CHARS_MAX - 1).join("")}…` : chars.join("");
 }
 
 /** 0.034 → "3.4 %". */
@@ -144,9 +147,9 @@ export function words(name) {
 export const stepLabel = (name) => name.replace(/#(\d+)$/, " ($1)");
 
 /** How the children of a job stand: "37 of 50 done, 1 failed". */
-export function tallied({ total, concluded, failed, unfinished }) {
+export function tallied({ total, concluded, failed, unfinished, cancelled = 0 }) {
   const gone = total - concluded - failed - unfinished;
-  return [`${count(concluded)} of ${count(total)} done`, failed > 0 && `${count(failed)} failed`, gone > 0 && `${count(gone)} no longer kept`].filter(Boolean).join(", ");
+  return [`${count(concluded)} of ${count(total)} done`, failed > cancelled && `${count(failed - cancelled)} failed`, cancelled > 0 && `${count(cancelled)} cancelled`, gone > 0 && `${count(gone)} no longer kept`].filter(Boolean).join(", ");
 }
 
 /** 1536 → "1.5 KiB". */

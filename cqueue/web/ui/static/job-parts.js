@@ -19,9 +19,10 @@ const WAITS = {
   parked: ["RETRYING", "Parked"],
   delayed: ["SCHEDULED", "Delayed"],
 };
+const BLOCKS = { at_once: ["BLOCKED", "Waiting for its turn"] };
 
 /** The colour and the words of a job's state. */
-export const stateOf = ({ status, reason }) => (status === "SCHEDULED" && WAITS[reason]) || [status];
+export const stateOf = ({ status, reason }) => ({ SCHEDULED: WAITS, BLOCKED: BLOCKS })[status]?.[reason] ?? [status];
 
 export const stateBadge = (job) => badge(...stateOf(job));
 

@@ -14,7 +14,7 @@ import { reason } from "./schedules.js";
 import { may } from "./session.js";
 import { timeline } from "./timeline.js";
 import { changeList, forgottenWords } from "./timeline-details.js";
-import { block, card, complain, empty, facts, head, moment, pauseButton, shortened } from "./widgets.js";
+import { block, card, complain, empty, endThrottlingButton, facts, head, moment, pauseButton, shortened } from "./widgets.js";
 import { errors } from "./errors.js";
 import { actions, stepsOf } from "./job-actions.js";
 
@@ -50,7 +50,7 @@ const REASONS = {
   cost_limit: ({ until }) => `The queue has reached its cost limit; the next job is delivered ${ago(until)}.`,
   key_cost_limit: ({ until }) => `The queue's per-key cost limit is reached for this job's limit key; the next job is delivered ${ago(until)}.`,
   shared_cost_limit: ({ until }) => `The job's shared cost limit is reached; the next job is delivered ${ago(until)}.`,
-  throttled: ({ until }) => `The queue is paused because a job was throttled; the next job is delivered ${ago(until)}.`,
+  throttled: ({ until }, job, refresh) => [`The queue is paused because a job was throttled; the next job is delivered ${ago(until)}. `, may("POST /queues/{name}/resume", job.queue) && endThrottlingButton(job.queue, refresh, { kind: "small" })],
   key_throttled: ({ until }) => `Jobs with this limit key are paused because one of them was throttled; the next job is delivered ${ago(until)}.`,
   shared_throttled: ({ until }) => `The shared limit is paused because a job was throttled; the next job is delivered ${ago(until)}.`,
   throttled_again: ({ until }) => `This job was throttled several times in a row, and can run again ${ago(until)}, or when its queue is resumed.`,
@@ -80,7 +80,7 @@ function asleep({ until, reason: kind }, { waiting_for: first, waits = [] }) {
 function paused(queue, job, refresh) {
   if (!queue) return "The job's queue or the whole cluster is paused.";
   if (!queue.paused) return ["The whole cluster is paused after a restore. End the pause with ", h("code", { class: "code" }, "cqueue cluster resume"), "."];
-  return ["The queue ", queueLink(job.queue), " is paused. ", may("POST /queues/{name}/resume") && pauseButton(queue, queuePath(job), refresh, { kind: "small" })];
+  return ["The queue ", queueLink(job.queue), " is paused. ", may("POST /queues/{name}/resume", job.queue) && pauseButton(queue, queuePath(job), refresh, { kind: "small" })];
 }
 
 const queuePath = (job) => `/queues/${encodeURIComponent(job.queue)}`;

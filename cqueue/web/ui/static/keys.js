@@ -1,8 +1,8 @@
 /** Keyboard shortcuts, and the dialog that lists them. They can be switched off for users whose tools type single keys. */
 
+import { openDialog, UNCHECKED } from "./dialog.js";
 import { h } from "./dom.js";
 import { go } from "./router.js";
-import { openDialog } from "./widgets.js";
 
 const SETTING = "cqueue.keys";
 const SEQUENCE_MS = 1_500;
@@ -60,7 +60,8 @@ function step(by) {
 export function showKeys() {
   const box = h("input", { type: "checkbox", checked: isOn(), onchange: () => set(box.checked) });
   const row = (keys, meaning) => h("div", {}, h("dt", {}, keys.map((key) => [h("kbd", {}, key), " "])), h("dd", {}, meaning));
-  openDialog({
+  // It shows nothing of the cluster.
+  openDialog(UNCHECKED, () => ({
     title: "Keys",
     fields: [
       h(
@@ -77,7 +78,7 @@ export function showKeys() {
     submit: "Close",
     dismiss: null,
     onSubmit: () => {},
-  });
+  }));
 }
 
 function isOn() {

@@ -1,14 +1,15 @@
 /** Limits and quotas that several queues share: how much of each is in use, and a form to change a limit. */
 
 import { change, look, lookLatest } from "./api.js";
+import { openDialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { count, size } from "./format.js";
 import { keepFresh } from "./live.js";
 import { allOf } from "./listing.js";
-import { may } from "./session.js";
-import { button, complain, editedOver, field, openDialog, table, toast } from "./widgets.js";
+import { ALL_QUEUES, may } from "./session.js";
+import { button, complain, editedOver, field, table, toast } from "./widgets.js";
 
-const COLUMNS = [{ title: "Limit" }, { title: "In use", number: true }, { title: "Per second", number: true }, { title: "Cost per second", number: true }, { title: "Actions", unseen: true, number: true }];
+const COLUMNS = [{ title: "Limit", line: true }, { title: "In use", number: true }, { title: "Per second", number: true }, { title: "Cost per second", number: true }, { title: "Actions", unseen: true, number: true }];
 
 /** An element that keeps itself up to date; it is empty without limits. */
 export function sharedLimits(signal) {
@@ -58,11 +59,18 @@ const row = (limit, refresh) => ({
     `${count(limit.in_use)} of ${limit.max_in_progress ? count(limit.max_in_progress) : "any number"}`,
     limit.unset ? h("span", { class: "bad-text" }, "Not set, but jobs refer to it") : limit.rate_per_second ? String(limit.rate_per_second) : "any number",
     limit.cost_per_second ? count(limit.cost_per_second) : "any amount",
-    may("PUT /limits/{name}") && button(limit.unset ? "Set…" : "Change…", () => edit(limit, refresh), { kind: "small", "aria-label": `${limit.unset ? "Set" : "Change"} ${limit.name}` }),
+    may("PUT /limits/{name}", ALL_QUEUES) && button(limit.unset ? "Set…" : "Change…", () => edit(limit, refresh), { kind: "small", "aria-label": `${limit.unset ? "Set" : "Change"} ${limit.name}` }),
   ],
 });
 
-function edit(limit, refresh) {
+function edit(shown, refresh) {
+  const path = `/limits/${encodeURIComponent(shown.name)}`;
+  // The change would create a limit that was deleted meanwhile.
+  const read = () => lookLatest(path).catch((error) => (shown.unset && error.code === "limit_not_found" ? shown : Promise.reject(error)));
+  openDialog({ shown, read }, (limit) => formOf(limit, path, refresh));
+}
+
+function formOf(limit, path, refresh) {
   const number = (name, attributes) => h("input", { name, type: "number", min: 0, required: true, value: limit[name] ?? 0, ...attributes });
   const inputs = {
     max_in_progress: number("max_in_progress", { max: 1_000_000_000 }),
@@ -72,20 +80,17 @@ function edit(limit, refresh) {
     cost_burst: number("cost_burst", { max: 1_000_000_000 }),
   };
   const adjust = h("input", { name: "consumers_adjust", type: "checkbox", checked: limit.consumers_adjust });
-  openDialog({
+  return {
     title: `Change ${limit.name}`,
     text: "0: no limit. The change applies at once.",
     fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Delivered per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after an idle period"), field("Cost per second", inputs.cost_per_second, "at most"), field("Cost burst", inputs.cost_burst, "cost allowed at once after an idle period")), h("label", { class: "check" }, adjust, "Consumers may pause deliveries when they are throttled, and report the actual cost of their jobs")],
     submit: "Save",
-    onSubmit: async () => {
-      const path = `/limits/${encodeURIComponent(limit.name)}`;
-      // The change would create a limit that was deleted meanwhile.
-      const latest = await lookLatest(path).catch((error) => (limit.unset && error.code === "limit_not_found" ? {} : Promise.reject(error)));
+    onSubmit: async (latest) => {
       // Omitted settings are off.
       const given = Object.entries(editedOver(latest, [...Object.values(inputs), adjust])).filter(([, value]) => value);
       await change("PUT", path, Object.fromEntries(given));
       toast(`The limit ${limit.name} is changed`);
       refresh();
     },
-  });
+  };
 }

@@ -8,7 +8,7 @@
 import { look } from "./api.js";
 import { fill, h } from "./dom.js";
 import { count } from "./format.js";
-import { to } from "./router.js";
+import { remember, to } from "./router.js";
 import { button, empty } from "./widgets.js";
 
 const SHOWN = 100;
@@ -21,7 +21,7 @@ const LIMIT = 1_000;
  */
 export function listing({ one, parts, query, kept, orders, name, text = name, isDense = false, rows, none }) {
   const several = `${one}s`;
-  const state = (kept.listing ??= { items: null, shown: [], known: new Set(), most: SHOWN });
+  const state = (kept.listing ??= { items: null, shown: [], known: new Set(), most: history.state?.most ?? SHOWN });
   const search = h("input", { type: "search", value: query.get("search") ?? "", "aria-label": `Search ${several}`, placeholder: `Search ${several}`, spellcheck: "false", "aria-keyshortcuts": "/", oninput: rearrange });
   const [first] = Object.keys(orders);
   const order = h("select", { "aria-label": "Order", onchange: rearrange }, Object.entries(orders).map(([value, { title }]) => h("option", { value, selected: value === query.get("order") }, title)));
@@ -47,7 +47,12 @@ export function listing({ one, parts, query, kept, orders, name, text = name, is
   function rearrange() {
     const place = { search: search.value.trim(), order: order.value === first ? "" : order.value };
     history.replaceState(history.state, "", to(parts, { ...Object.fromEntries(query), ...place }));
-    state.most = SHOWN;
+    showUpTo(SHOWN);
+  }
+
+  function showUpTo(most) {
+    state.most = most;
+    remember({ most });
     arrange();
   }
 
@@ -66,7 +71,7 @@ export function listing({ one, parts, query, kept, orders, name, text = name, is
       element,
       bar,
       state.shown.length ? rows(state.shown, { by: order.value, onSort: sortBy }) : state.items.length ? empty(`No ${one} matches`, "") : none(),
-      items.length > state.shown.length && h("div", { class: "pages" }, button(`Show ${count(Math.min(SHOWN, items.length - state.shown.length))} more`, () => ((state.most += SHOWN), arrange()))),
+      items.length > state.shown.length && h("div", { class: "pages" }, button(`Show ${count(Math.min(SHOWN, items.length - state.shown.length))} more`, () => showUpTo(state.most + SHOWN))),
     );
   }
 

@@ -1,14 +1,16 @@
 /** The form with the settings of a queue. Only those that the user changes are sent. */
 
 import { change, invalid, lookLatest } from "./api.js";
+import { linesInput, openDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { objectIn } from "./json.js";
-import { field, openDialog, toast } from "./widgets.js";
+import { field, toast } from "./widgets.js";
 
 const COUNT_MAX = 1_000_000_000;
 const SECONDS_MAX = 31_622_400;
 const whole = (min, max) => ({ type: "number", min, max, required: true });
 const decimal = (max) => ({ ...whole(0, max), step: "any" });
+const OFF_IF_EMPTY = { required: false, placeholder: "0" };
 
 /** Groups of numbers: [title, [[setting, label, attributes, hint]]]. */
 const NUMBERS = [
@@ -20,11 +22,11 @@ const NUMBERS = [
       ["rate_burst", "Burst", whole(0, 1_000_000), "jobs at once after an idle period; 0: one second's worth"],
       ["key_max_in_progress", "In progress, by key", whole(0, COUNT_MAX), "for each limit key; 0: no limit"],
       ["key_rate_per_second", "Per second, by key", decimal(1_000_000), "for each limit key; 0: no limit"],
-      ["key_rate_burst", "Burst, by key", whole(0, 1_000_000), "for each limit key"],
+      ["key_rate_burst", "Burst, by key", whole(0, 1_000_000), "for each limit key; 0: one second's worth"],
       ["cost_per_second", "Cost per second", decimal(COUNT_MAX), "at most; 0: no limit"],
       ["cost_burst", "Cost burst", whole(0, COUNT_MAX), "cost allowed at once after an idle period; 0: one second's worth"],
       ["key_cost_per_second", "Cost per second, by key", decimal(COUNT_MAX), "for each limit key; 0: no limit"],
-      ["key_cost_burst", "Cost burst, by key", whole(0, COUNT_MAX), "for each limit key"],
+      ["key_cost_burst", "Cost burst, by key", whole(0, COUNT_MAX), "for each limit key; 0: one second's worth"],
       ["max_depth", "Waiting at most", whole(0, COUNT_MAX), "jobs; 0: no limit"],
     ],
   ],
@@ -54,18 +56,30 @@ const SHARES = { jobs: "The number of jobs", time: "The workers' time" };
 const BACKOFF = { "": "Not set", exponential: "Exponential", linear: "Linear", fixed: "Fixed" };
 
 /** Open the form. queue: as GET /queues/{name} returns it. */
-export function configure(queue, path, refresh) {
+export function configure(shown, path, refresh) {
+  // Reading fails for a queue that was deleted meanwhile, which the change would create.
+  openDialog({ shown, read: () => lookLatest(path), facts }, (queue) => formOf(queue, path, refresh));
+}
+
+/** A request replaces the whole backoff, and a secret belongs to its URL. */
+function facts({ settings: { backoff, push_url: url }, unset = [] }, { typed }) {
+  const setsBackoff = [...typed.keys()].some((name) => name.startsWith("backoff/"));
+  const text = `${backoff.kind}, ${backoff.seconds} to ${backoff.cap_seconds} seconds, jitter ${backoff.jitter} %`;
+  return { ...(setsBackoff && { Backoff: unset.includes("backoff") ? "not set" : text }), ...(typed.has("push_secret") && { URL: url }) };
+}
+
+function formOf(queue, path, refresh) {
   const isUnset = (name) => queue.unset?.includes(name);
   const set = { ...queue.settings, ...(isUnset("max_attempts") && { max_attempts: null }) };
   const kindBefore = isUnset("backoff") ? "" : set.backoff.kind;
   const inputs = {};
   const flags = {};
   const number = (source, name, attributes) => (inputs[name] = h("input", { name, ...attributes, value: source[name] }));
-  const flag = (name, label) => h("label", { class: "check" }, (flags[name] = h("input", { type: "checkbox", checked: set[name] })), label);
-  const group = ([title, fields]) => section(title, fields.map(([name, label, attributes, hint]) => field(label, number(set, name, attributes), hint)));
+  const flag = (name, label) => h("label", { class: "check" }, (flags[name] = h("input", { name, type: "checkbox", checked: set[name] })), label);
+  const group = ([title, fields]) => section(title, fields.map(([name, label, attributes, hint]) => field(label, number(set, name, { ...attributes, ...(hint.includes("0: ") && OFF_IF_EMPTY) }), hint)));
   const [limits, defaults, rest] = NUMBERS.map(group);
   const text = (value, attributes = {}) => h("input", { value, spellcheck: "false", autocomplete: "off", ...attributes });
-  const area = (name, value, placeholder) => h("textarea", { name, rows: 3, spellcheck: "false", placeholder }, value);
+  const area = (name, value, placeholder) => linesInput({ name, placeholder }, value);
 
   const kind = h("select", { name: "backoff/kind" }, Object.entries(BACKOFF).map(([value, title]) => h("option", { value, selected: value === kindBefore }, title)));
   const backoff = ["seconds", "cap_seconds", "jitter"].map((name) => h("input", { name: `backoff/${name}`, ...decimal(name === "jitter" ? 100 : SECONDS_MAX), ...(name === "jitter" && { step: 1 }), value: set.backoff[name] }));
@@ -73,9 +87,9 @@ export function configure(queue, path, refresh) {
   const priorities = area("priorities", pairLines(set.priorities), "receipt: 100");
   const weights = area("fairness_weights", pairLines(set.fairness_weights), "customer-7: 3");
   const shares = h("select", { name: "fairness_by" }, Object.entries(SHARES).map(([value, title]) => h("option", { value, selected: value === set.fairness_by }, title)));
-  const labels = area("labels", JSON.stringify(set.labels ?? {}, null, 2), '{"team": "mail"}');
+  const labels = Object.assign(area("labels", JSON.stringify(set.labels ?? {}, null, 2), '{"team": "mail"}'), { merge: mergedLabels });
   const url = text(set.push_url, { name: "push_url", type: "url", maxlength: 2_048, placeholder: "https://example.org/jobs" });
-  const secret = text("", { name: "push_secret", maxlength: 100, pattern: "whsec_.+", placeholder: set.push_url ? "unchanged" : "whsec_…" });
+  const secret = text("", { name: "push_secret", maxlength: 100, pattern: "whsec_.+", title: "“whsec_” and then a key in Base64", placeholder: set.push_url ? "unchanged" : "whsec_…" });
   const dead = text(set.dead_letter_queue ?? "", { name: "dead_letter_queue", maxlength: 128, placeholder: "none" });
 
   const known = [
@@ -107,7 +121,8 @@ export function configure(queue, path, refresh) {
   ];
   const others = Object.keys(set).filter((name) => !(name in inputs || name in flags || TEXTS.includes(name)));
 
-  openDialog({
+  return {
+    isLarge: true,
     title: `Settings of ${queue.name}`,
     fields: [
       ...known,
@@ -119,7 +134,7 @@ export function configure(queue, path, refresh) {
       const add = (name, value) => {
         if (JSON.stringify(value) !== JSON.stringify(set[name])) body[name] = value;
       };
-      for (const [name, input] of Object.entries(inputs)) add(name, input.value === "" ? null : Number(input.value));
+      for (const [name, input] of Object.entries(inputs)) add(name, input.value === "" && input.placeholder !== OFF_IF_EMPTY.placeholder ? null : Number(input.value));
       const [seconds, cap, jitter] = backoff.map((input) => Number(input.value));
       if (!kind.value) {
         if (kindBefore) body.backoff = null;
@@ -134,12 +149,11 @@ export function configure(queue, path, refresh) {
       if (secret.value) body.push_secret = secret.value;
       if (dead.value !== (set.dead_letter_queue ?? "")) body.dead_letter_queue = dead.value;
       for (const [name, input] of Object.entries(flags)) add(name, input.checked);
-      await lookLatest(path); // The change would create a queue that was deleted meanwhile.
       if (Object.keys(body).length) await change("PATCH", path, body);
       toast(`The settings of ${queue.name} are saved`);
       refresh();
     },
-  }).classList.add("large");
+  };
 }
 
 const section = (title, fields) => h("fieldset", {}, h("legend", {}, title), h("div", { class: "fields" }, fields));
@@ -156,6 +170,16 @@ function numbersOf(input) {
       return [name.trim(), Number(number)];
     }),
   );
+}
+
+/** The latest labels with the user's changes; null if the input is no JSON object. */
+function mergedLabels(old, typed, latest) {
+  try {
+    const all = Object.entries({ ...JSON.parse(latest), ...labelsOf(typed, JSON.parse(old)).labels });
+    return JSON.stringify(Object.fromEntries(all.filter(([, value]) => value !== null)), null, 2);
+  } catch {
+    return null;
+  }
 }
 
 /** {labels} with what is new or different, and null for those that are removed; {} if nothing changed. */

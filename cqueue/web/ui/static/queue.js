@@ -2,18 +2,19 @@
 
 import { change, look } from "./api.js";
 import { chooseThatHas } from "./clusters.js";
+import { openDialog, UNCHECKED } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { count, many, pace, span, words } from "./format.js";
 import { taskLink } from "./job-parts.js";
 import { keepFresh } from "./live.js";
 import { go, to } from "./router.js";
 import { may } from "./session.js";
-import { badge, button, complain, confirm, empty, facts, head, pauseButton, table, toast } from "./widgets.js";
+import { badge, button, complain, empty, endThrottlingButton, facts, head, pauseButton, table, toast } from "./widgets.js";
 import { ask, moveBackButton } from "./bulk.js";
 import { busiestKeys } from "./busiest-keys.js";
 import { enqueueButton } from "./enqueue.js";
 import { configure } from "./queue-settings.js";
-import { byCause, limitsOf, problemRow, problemsOf, status } from "./status.js";
+import { byCause, isThrottled, limitsOf, problemRow, problemsOf, status } from "./status.js";
 import { rangeOf, ranges, trends } from "./trends.js";
 
 /** Problems that this view shows together with what to do about them. */
@@ -22,6 +23,10 @@ const SHOWN_ELSEWHERE = ["queue_paused", "key_paused", "jobs_dead"];
 export function show(main, { parts, query, signal }) {
   const name = parts[1];
   const path = `/queues/${encodeURIComponent(name)}`;
+  if (!may("GET /queues/{name}", name)) {
+    fill(main, head(name, { above: crumb() }), empty("Not permitted", "Your token does not allow access to this queue."));
+    return;
+  }
   const range = rangeOf(query);
   const charts = trends({ queue: name }, range, signal);
   const wrong = h("div", { class: "wrong-now", "data-own": true });
@@ -79,10 +84,11 @@ function view(queue, path, { letters, range, wrong, keys, charts, refresh }) {
       beside: [queue.paused && badge("PAUSED"), ranges(["queues", queue.name], range)],
       actions: [
         enqueueButton("Enqueue", { queue: queue.name }),
-        may("POST /queues/{name}/pause") && pauseButton(queue, path, refresh),
-        may("POST /jobs/redrive") && queue.jobs.DEAD > 0 && button("Redrive…", () => ask("redrive", { queue: queue.name }, refresh)),
-        may("POST /jobs/purge") && button("Purge…", () => ask("purge", { queue: queue.name }, refresh), { kind: "danger-quiet" }),
-        may("DELETE /queues/{name}") && button("Delete…", () => remove(queue, path), { kind: "danger-quiet" }),
+        may("POST /queues/{name}/resume", queue.name) && isThrottled(queue) && endThrottlingButton(queue.name, refresh, { kind: "primary" }),
+        may("POST /queues/{name}/pause", queue.name) && pauseButton(queue, path, refresh),
+        may("POST /jobs/redrive", queue.name) && queue.jobs.DEAD > 0 && button("Redrive…", () => ask("redrive", { queue: queue.name }, refresh)),
+        may("POST /jobs/purge", queue.name) && button("Purge…", () => ask("purge", { queue: queue.name }, refresh), { kind: "danger-quiet" }),
+        may("DELETE /queues/{name}", queue.name) && button("Delete…", () => remove(queue, path), { kind: "danger-quiet" }),
       ],
     }),
     queue.paused && h("p", { class: "callout" }, "This queue is paused: it delivers no jobs. Jobs in progress continue, and new jobs can be enqueued."),
@@ -121,7 +127,7 @@ function settings(queue, path, refresh) {
   return h(
     "section",
     { class: "card", "aria-label": "Settings" },
-    h("div", { class: "card-head" }, h("h2", {}, "Settings"), may("PATCH /queues/{name}") && button("Change…", () => configure(queue, path, refresh), { kind: "small" })),
+    h("div", { class: "card-head" }, h("h2", {}, "Settings"), may("PATCH /queues/{name}", queue.name) && button("Change…", () => configure(queue, path, refresh), { kind: "small" })),
     facts([
       ["In progress at most", set.max_in_progress ? `${count(set.max_in_progress)} jobs` : "no limit"],
       ["Delivered at most", set.rate_per_second ? `${set.rate_per_second} a second${set.rate_burst ? `, ${count(set.rate_burst)} at once` : ""}` : "no limit"],
@@ -151,7 +157,9 @@ function settings(queue, path, refresh) {
 }
 
 function remove(queue, path) {
-  confirm({
+  // It shows only the name, and the node refuses a queue with unfinished jobs.
+  openDialog(UNCHECKED, () => ({
+    kind: "danger",
     title: `Delete ${queue.name}?`,
     text: "The queue's settings, totals and finished jobs are deleted. A queue with unfinished jobs cannot be deleted. This cannot be undone.",
     submit: "Delete",
@@ -160,5 +168,5 @@ function remove(queue, path) {
       toast(`${queue.name} is deleted`);
       go(["queues"]);
     },
-  });
+  }));
 }

@@ -6,10 +6,10 @@ import { keepFresh } from "./live.js";
 import { allOf, listing, most } from "./listing.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
-import { badge, complain, empty, head, pauseInRow, table } from "./widgets.js";
+import { badge, complain, empty, endThrottlingButton, head, pauseInRow, table } from "./widgets.js";
 import { enqueueButton } from "./enqueue.js";
 import { quotas, sharedLimits } from "./limits.js";
-import { isFailing, problemsOf, status } from "./status.js";
+import { isFailing, isThrottled, problemsOf, status } from "./status.js";
 
 const COLUMNS = [
   { title: "Queue", by: "name" },
@@ -90,5 +90,9 @@ const cells = (queue, refresh) => [
   pace(failures(queue)),
   pace(queue.rates.enqueued),
   pace(queue.rates.concluded),
-  !queue.isGone && pauseInRow(queue, `/queues/${encodeURIComponent(queue.name)}`, refresh),
+  !queue.isGone &&
+    may("POST /queues/{name}/pause", queue.name) && [
+      isThrottled(queue) && [endThrottlingButton(queue.name, refresh, { kind: "small", "aria-label": `Resume ${queue.name}` }), " "],
+      pauseInRow(queue, `/queues/${encodeURIComponent(queue.name)}`, refresh),
+    ],
 ];

@@ -31,7 +31,13 @@ export function memory() {
 }
 
 /** Store values in the current entry of the browser's history. `history.state` has them even after a reload. */
-export const remember = (values) => history.replaceState({ ...history.state, ...values }, "");
+export function remember(values) {
+  try {
+    history.replaceState({ ...history.state, ...values }, "");
+  } catch {
+    // Safari refuses more than 100 changes in ten seconds, which a held key can cause.
+  }
+}
 
 function decoded(part) {
   try {

@@ -1,6 +1,7 @@
 /** One schedule: when its slots are, what it enqueues, and what can be done to it. */
 
 import { change, looked } from "./api.js";
+import { openDialog, UNCHECKED } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { ago, clock, count } from "./format.js";
 import { correctButton } from "./job-actions.js";
@@ -11,9 +12,9 @@ import { go, to } from "./router.js";
 import { lastJob, outcome, reason, rule, state } from "./schedules.js";
 import { searchJobs } from "./search.js";
 import { may } from "./session.js";
-import { attempt, block, button, card, complain, confirm, empty, facts, head, pauseButton, table, toast } from "./widgets.js";
+import { attempt, block, button, card, complain, empty, facts, head, pauseButton, table, toast } from "./widgets.js";
 import { added } from "./enqueue.js";
-import { changeSchedule, scheduleButton } from "./set-schedule.js";
+import { changeSchedule, declaredNote, scheduleButton } from "./set-schedule.js";
 
 const RUNS_SHOWN = 10;
 const MISSED = {
@@ -69,9 +70,9 @@ function view(schedule, text, { last, runs }, path, refresh) {
       above: crumb(),
       beside: [state(schedule, last)],
       actions: [
-        may("POST /schedules/{name}/run") && button("Run now", async () => (await attempt(`Run ${schedule.name}`, () => change("POST", `${path}/run`), added)) && refresh()),
-        may("POST /schedules/{name}/pause") && pauseButton(schedule, path, refresh),
-        may("DELETE /schedules/{name}") && button("Delete…", () => remove(schedule, path), { kind: "danger-quiet" }),
+        may("POST /schedules/{name}/run", schedule.job.queue) && button("Run now", async () => (await attempt(`Run ${schedule.name}`, () => change("POST", `${path}/run`), added)) && refresh()),
+        may("POST /schedules/{name}/pause", schedule.job.queue) && pauseButton(schedule, path, refresh),
+        may("DELETE /schedules/{name}", schedule.job.queue) && button("Delete…", () => remove(schedule, path), { kind: "danger-quiet" }),
       ],
     }),
     schedule.paused && h("p", { class: "callout" }, "This schedule is paused: it enqueues nothing. After you resume it, it continues with its next run."),
@@ -92,7 +93,7 @@ const settings = (schedule, text, last, refresh) =>
   h(
     "section",
     { class: "card", "aria-label": "Settings" },
-    h("div", { class: "card-head" }, h("h2", {}, "Settings"), may("PUT /schedules/{name}") && button("Change…", () => changeSchedule(schedule, member(text, "job"), refresh), { kind: "small" })),
+    h("div", { class: "card-head" }, h("h2", {}, "Settings"), may("PUT /schedules/{name}", schedule.job.queue) && button("Change…", () => changeSchedule({ json: schedule, text }, refresh), { kind: "small" })),
     facts([
       ["When", rule(schedule)],
       ["Queue", h("a", { href: to(["queues", schedule.job.queue]) }, schedule.job.queue)],
@@ -106,14 +107,17 @@ const settings = (schedule, text, last, refresh) =>
   );
 
 function remove(schedule, path) {
-  confirm({
+  // It shows only the name.
+  openDialog(UNCHECKED, () => ({
+    kind: "danger",
     title: `Delete ${schedule.name}?`,
     text: "The schedule stops enqueuing jobs. Jobs that it has already enqueued are kept. This cannot be undone.",
+    fields: declaredNote(schedule, "creates the schedule again. To stop it, pause it"),
     submit: "Delete",
     onSubmit: async () => {
       await change("DELETE", path);
       toast(`${schedule.name} is deleted`);
       go(["schedules"]);
     },
-  });
+  }));
 }

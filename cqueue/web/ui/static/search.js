@@ -29,7 +29,7 @@ export async function searchJobs(query, { signal, onPart, untilFoundMs = SEARCH_
   }
 }
 
-const justAfter = (time) => new Date(Date.parse(time) + 1).toISOString();
+export const justAfter = (time) => new Date(Date.parse(time) + 1).toISOString();
 
 /** The filter, limited to the jobs that exist now. */
 export async function existing(filter) {

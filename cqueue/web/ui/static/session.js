@@ -5,9 +5,9 @@
  */
 
 import { invalid, look, useToken } from "./api.js";
+import { openDialog, UNCHECKED } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { provider, renew, signIn } from "./oidc.js";
-import { openDialog } from "./widgets.js";
 
 const KEY = "cqueue.token";
 /** How long a new tab waits for the token of another one. */
@@ -15,7 +15,7 @@ const TABS_MS = 300;
 /** No token has such a character, and browsers refuse to send most of them. */
 const FOREIGN = /[^ -~]/u;
 
-let who = { name: "", roles: [], queues: null, routes: [] };
+let who = { name: "", roles: [], queues: null, routes: [], grants: [] };
 let asking = null;
 const refused = new Set();
 
@@ -25,8 +25,27 @@ export const session = new EventTarget();
 /** The caller, as GET /whoami describes it. */
 export const caller = () => who;
 
-/** Whether the caller may call a route, written as in the documentation. */
-export const may = (route) => who.routes.includes(route);
+/** Stands for the queue of an action that needs access to all queues. */
+export const ALL_QUEUES = Symbol("all queues");
+
+/** Whether the caller may call a route, written as in the documentation: for this queue, or else for some queue. */
+export function may(route, queue = null) {
+  if (!who.routes.includes(route)) return false;
+  // Nodes before version 3.0 list no routes for a grant.
+  return queue === null || who.grants.some((grant) => (grant.routes ?? who.routes).includes(route) && reaches(grant.queues, queue));
+}
+
+function reaches(patterns, queue) {
+  if (patterns === null || queue === ALL_QUEUES) return patterns === null;
+  const literal = (part) => part.replace(/[^\w\u0080-\uffff]/g, "\\$&");
+  return patterns.some((pattern) => new RegExp(`^${pattern.split("*").map(literal).join(".*")}$`, "s").test(queue));
+}
+
+/** The queue that a form offers for a route: `default`, or else one that the token names, or "" if it has only patterns. */
+export function firstQueue(route) {
+  const names = who.grants.flatMap((grant) => grant.queues ?? []).filter((pattern) => !pattern.includes("*"));
+  return ["default", ...names].find((name) => may(route, name)) ?? "";
+}
 
 /** Whether there is a token. */
 export const hasToken = () => kept() !== null;
@@ -104,7 +123,8 @@ function askUser(why) {
         fill(wrong, `The sign-in failed: ${error.message}.`);
       }
     }
-    const dialog = openDialog({
+    // It shows nothing of the cluster.
+    const dialog = openDialog(UNCHECKED, () => ({
       title: provider && hasEnded ? "Sign in again" : "Sign in",
       text: textFor(why),
       fields: [provider ? [h("button", { type: "button", class: "button primary", onclick: useProvider }, "Continue with single sign-on"), wrong, h("p", { class: "hint" }, "Or use an API token:"), label] : label, hasToken() && signOutButton()],
@@ -112,7 +132,7 @@ function askUser(why) {
       kind: provider ? "" : "primary",
       mustAnswer: true,
       onSubmit: async () => settle(checked(field.value.trim())),
-    });
+    }));
     dialog.classList.add("sign-in");
   });
 }

@@ -161,6 +161,10 @@ export function shared({ jobs, tags = {}, consumers = {} }) {
 const LIMITS = { in_progress_limit: "the limit on jobs in progress", rate_limit: "the rate limit", cost_limit: "the cost limit", throttled: "the throttling pause", paused: "the pause" };
 const OWNERS = { key_: "its limit key", shared_: "its shared limit", "": "the queue" };
 
+/** Whether a throttled job has paused a queue that is not paused otherwise, or one of its limit keys. */
+export const isThrottled = ({ name, paused, limited_by: limits = {} }) =>
+  !paused && ("throttled" in limits || "key_throttled" in limits || problemsOf(name).some((one) => one.code === "throttled"));
+
 /** "the cost limit of the queue until 12:00:20", for each limit that holds back the oldest job of a queue. */
 export const limitsOf = ({ limited_by: limits = {} }) =>
   Object.entries(limits)

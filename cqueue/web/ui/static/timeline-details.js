@@ -132,11 +132,14 @@ function triesOf({ bars, afterMs, at, attempt }, { errors = [] }, tries) {
 
 export function ofChildren(step, tally, filter) {
   const link = (more, text) => (may("GET /jobs") ? h("a", { href: to(["jobs"], { ...filter, ...more }) }, text) : text);
+  const { cancelled = 0 } = tally;
+  const failed = tally.failed - cancelled;
   return [
     facts([
       ["Started", clock(step.at)],
       ["Children", link({}, tallied(tally))],
-      tally.failed > 0 && ["Failed", link({ status: ["DEAD", "CANCELLED", "EXPIRED"] }, count(tally.failed))],
+      failed > 0 && ["Failed", link({ status: ["DEAD", "EXPIRED"] }, count(failed))],
+      cancelled > 0 && ["Cancelled", link({ status: "CANCELLED" }, count(cancelled))],
       tally.unfinished > 0 && ["Unfinished", count(tally.unfinished)],
       step.timed_out && ["Outcome", "Timed out"],
     ]),

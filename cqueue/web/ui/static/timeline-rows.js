@@ -105,10 +105,11 @@ function gatherRow({ job, why }, step, key, tree) {
   };
 }
 
-function statusOf({ total, concluded, failed, unfinished }, isHeldUp) {
-  if (failed > 0) return "DEAD";
+function statusOf({ total, concluded, failed, unfinished, cancelled = 0 }, isHeldUp) {
+  if (failed > cancelled) return "DEAD";
   if (isHeldUp) return "RETRYING";
   if (unfinished > 0) return "SCHEDULED";
+  if (cancelled > 0) return "CANCELLED";
   return concluded === total ? "CONCLUDED" : "UNKNOWN";
 }
 

@@ -2,6 +2,7 @@
 
 import { fill, h, icon } from "./dom.js";
 import { clock, many, span } from "./format.js";
+import { remember } from "./router.js";
 import { axisOf, ruler, track } from "./timeline-axis.js";
 import { jobRow } from "./timeline-rows.js";
 
@@ -21,16 +22,19 @@ const COLOURS = {
 /** Returns a function that draws {job, history, why}, always in the same card, which keeps what the user has unfolded. */
 export function timeline(signal) {
   const card = h("section", { class: "card", "aria-label": "Timeline", "data-own": true });
+  /** What the user had chosen before Back or a reload. */
+  const before = history.state?.timeline ?? {};
   /** round: counts the updates of the page. limits: how many children a step shows, by the key of its row. */
-  const tree = { read, round: 0, limits: new Map() };
-  const unfolded = new Map();
+  const tree = { read, round: 0, limits: new Map(before.limits) };
+  const place = location.hash;
+  const unfolded = new Map(before.unfolded);
   const reads = new Map();
   let reading = 0;
   let frame = 0;
   let found = null;
   let rows = [];
+  let selected = before.selected ?? null;
   let focused = "root";
-  let selected = null;
 
   /** The last value that `load` gave for `key`. A new `version` loads it again, and then draws the tree. */
   function read(key, version, load) {
@@ -63,6 +67,7 @@ export function timeline(signal) {
     const hadFocus = document.activeElement?.matches(".lanes > li");
     rows = flattened(jobRow(found, tree), 1, null);
     if (!rows.some(({ key }) => key === focused)) focused = "root";
+    if (focused === "root" && !hadFocus && rows.some(({ key }) => key === selected)) focused = selected;
     const bars = rows.flatMap((row) => row.bars);
     const axis = axisOf(Date.parse(found.job.created_at), bars);
     const chosen = rows.find(({ key, details }) => key === selected && details);
@@ -127,10 +132,17 @@ export function timeline(signal) {
     );
   }
 
+  /** "List all" has already gone to another entry of the history. */
+  function rememberChoices() {
+    if (location.hash === place)
+      remember({ timeline: { limits: [...tree.limits], unfolded: [...unfolded], selected } });
+  }
+
   /** Open details follow the focus. */
   function moveTo(key = focused) {
     focused = key;
     selected &&= key;
+    rememberChoices();
     draw();
     focus();
   }
