@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from cqueue.patches import pools, stacks
 from cqueue.text.masking import masked
-from cqueue.worker.engine import pool_calls
+from cqueue.worker.engine import batches, pool_calls
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.batches import BatchRun
 from cqueue.worker.engine.own_code import is_own
@@ -37,6 +37,7 @@ _FRAME_AND_AWAITED: Final[dict[type, Callable[[Any], tuple[FrameType | None, obj
     GeneratorType: attrgetter("gi_frame", "gi_yieldfrom"),
     AsyncGeneratorType: attrgetter("ag_frame", "ag_await"),
 }
+_CALLER_FILES: Final = frozenset((CALLER_FILE, batches.__file__))
 _RUNS_LOOP: Final = asyncio.BaseEventLoop.run_until_complete.__code__
 _WRAPPERS: Final = frozenset(
     ("async_generator_asend", "async_generator_athrow", "anext_awaitable", "coroutine_wrapper")
@@ -59,6 +60,8 @@ class Frames:
         self._threads = stacks.current_frames()
         self._texts: dict[object, tuple[str, object]] = {}
         """Measured: this saves half of the time if many jobs wait at one place. The frames keep the ids in use."""
+        self._by_run: dict[object, str] = {}
+        """The jobs of a batch share their frames, of which there may be thousands."""
         self._tasks: dict[object, list[asyncio.Task[Any]]] = {}
         for task in tasks:
             if (attempt := task.get_context().get(pool_calls.caller)) is not None:
@@ -66,9 +69,14 @@ class Frames:
 
     def of(self, attempt: Attempt) -> str:
         """The frames of an attempt that began before `at_s`; "" if it has ended, or runs only code of cqueue."""
+        run = attempt.batch or attempt
+        if run not in self._by_run:
+            self._by_run[run] = self._read(attempt)
+        # Checked last, because the thread may belong to the next job by now.
+        return "" if attempt.ended_s else self._by_run[run]
+
+    def _read(self, attempt: Attempt) -> str:
         found = [[(frame, frame.f_lineno) for frame in stack] for stack in self._stacks_of(attempt)]
-        if attempt.ended_s:  # Checked last, because the thread may belong to the next job by now.
-            return ""
         key = tuple([tuple([(id(frame.f_code), line) for frame, line in stack]) for stack in found])
         if key not in self._texts:
             self._texts[key] = _text_of(found), found
@@ -126,7 +134,7 @@ def _awaiting_frames(awaited: object) -> Iterator[FrameType]:
 
 
 def _calls_handler(frame: FrameType) -> bool:
-    return frame.f_code.co_filename == CALLER_FILE
+    return frame.f_code.co_filename in _CALLER_FILES
 
 
 def _text_of(found: Sequence[_Stack]) -> str:

@@ -1,23 +1,25 @@
 """A real worker says where its tasks are: while they run for long, and when they are stopped."""
 
+import asyncio
 import json
 import re
 import signal
+import threading
 from contextlib import closing
 
 import pytest
 from click.testing import CliRunner
 
-from cqueue import Client, Encryption
+from cqueue import App, Client, Encryption
 from cqueue.cli import output
 from cqueue.cli.inspection.show import explain
 from cqueue.text.error_lines import failure_id, last_line
-from cqueue.worker.engine.frames import BRANCH
+from cqueue.worker.engine.frames import BRANCH, Frames
 from cqueue.worker.engine.lease_keeper import HANDED_BACK
 from cqueue.worker.engine.locations import HEADINGS
 from tests.harness.processes import CQUEUE
 from tests.relay.databases import Server
-from tests.worker.running import END_S, eventually
+from tests.worker.running import END_S, eventually, running
 
 TASKS = """
 import asyncio, contextlib, ctypes, os, pathlib, socket, subprocess, sys, time
@@ -181,6 +183,27 @@ def test_explain_finds_the_line_at_which_each_kind_of_task_waits(q, start_worker
         assert [change.event for change in q.history(jobs[kind]).changes] == ["enqueue", "hand_out"]
 
 
+def test_the_branches_of_a_batch_are_read_once_for_all_its_jobs_and_follow_its_function(q, monkeypatch):
+    app, reads, all_wait = App(), [], threading.Event()
+    stacks_of = Frames._stacks_of
+    monkeypatch.setattr(Frames, "_stacks_of", lambda *arguments: reads.append(1) or stacks_of(*arguments))
+
+    async def post(item):
+        if item == 49:
+            all_wait.set()
+        await asyncio.Event().wait()
+
+    @app.task(batch=50, wait_s=600)
+    async def send(items: list[int]) -> None:
+        await asyncio.gather(*map(post, items))
+
+    jobs = [send.enqueue(item).id for item in range(50)]
+    with running(app.worker(grace_s=0)):
+        assert all_wait.wait(END_S)
+    assert len(reads) == 1
+    assert lines_of(q, jobs[-1])[1].endswith("in send")
+
+
 def test_a_coroutine_that_blocks_its_loop_and_one_that_waits_have_their_own_places(q, start_worker, monkeypatch):
     start_worker(q.address)
     waiting = q.enqueue({}, type="coroutine")
@@ -231,10 +254,10 @@ def test_a_task_that_holds_the_gil_keeps_only_an_ageing_location_which_then_expi
 
 def test_a_codec_encrypts_the_frames(q, start_worker):
     with Client(q.address, codec=KEY) as client:
-        running, limited = client.enqueue({}, type="coroutine"), client.enqueue({}, type="plain_limited")
+        waiting, limited = client.enqueue({}, type="coroutine"), client.enqueue({}, type="plain_limited")
         start_worker(q.address, "--fork", ENCRYPTS="1")
-        frames_at(client, running, "lock")
-        assert q.explain(running).location.frames.startswith("$cqueue:encrypted:")
+        frames_at(client, waiting, "lock")
+        assert q.explain(waiting).location.frames.startswith("$cqueue:encrypted:")
         eventually(lambda: client.get(limited).status == "DEAD")
         assert place("socket") in lines_of(client, limited)[-1]
         stored = [each.error for each in q.get(limited).errors] + lines_of(q, limited)
