@@ -147,6 +147,13 @@ CASES = {
         lambda q: q.update(1, priority=7), "Priority: 7"),
     "change another field": Case(EDIT, awaiting_approval, "jobs/1", "Change…", {"Priority": "1"}, approve_and_pay,
         None),
+    "delay a job that now sleeps": Case(EDIT, retrying, "jobs/1", "Change…", {"Delay": "0"}, fall_asleep,
+        "Waits for: tomorrow"),
+    "delay after another try": Case(EDIT, retrying, "jobs/1", "Change…", {"Delay": "0"}, fail_once_more, None),
+    "attempts after the first failure": Case(EDIT, with_key, "jobs/1", "Change…", {"Attempts": "9"}, fail_once_more,
+        None),
+    "attempts of another client": Case(EDIT, with_key, "jobs/1", "Change…", {"Attempts": "9"},
+        lambda q: q.update(1, max_attempts=3), "Attempts: 3"),
     "answer": Case("answers.js ask", awaiting_approval, "jobs/1", "nswer…", {"Value": "false"}, approve_and_pay,
         "has ended"),
     "replace an answer": Case("answers.js replaceAnswer", approved, "jobs/1", "Replace an answer…", {"Value": "1"},
@@ -160,6 +167,9 @@ CASES = {
     "purge selected": Case(SELECTED, two_dead, "jobs", "Purge selected…", {}, lambda q: q.redrive(1),
         "Job 1: Unfinished"),
     "run selected now": Case(SELECTED, retrying, "jobs", "Run selected now…", {}, fall_asleep, "waits for tomorrow"),
+    "redrive a cancelled one": Case(SELECTED, two_dead, "jobs", "Redrive selected…", {},
+        lambda q: (q.redrive(1), q.cancel(1)), "Job 1: Cancelled"),
+    "redrive a redriven one": Case(SELECTED, two_dead, "jobs", "Redrive selected…", {}, lambda q: q.redrive(1), None),
     "cancel selected": Case(SELECTED, awaiting_approval, "jobs", "Cancel selected…", {}, approve_and_pay, None),
     "purge all": Case("bulk.js ask", two_dead, QUEUE, "Purge…", {}, dead, None),
     "weights": Case(SETTINGS, with_settings, QUEUE, "Change…", {"Weights": "ada: 2\nbob: 3"},
@@ -168,6 +178,10 @@ CASES = {
         lambda q: q.configure_queue("default", priorities={"bill": 2}), "bill: 2"),
     "backoff": Case(SETTINGS, with_settings, QUEUE, "Change…", {"Jitter": "33"},
         lambda q: q.configure_queue("default", backoff={"kind": "linear", "seconds": 7}), "Backoff: linear, 7"),
+    "the same label": Case(SETTINGS, with_settings, QUEUE, "Change…", {"Labels": '{"team": "mail"}'},
+        lambda q: q.configure_queue("default", labels={"team": "shop"}), '"team": "shop"'),
+    "another label": Case(SETTINGS, with_settings, QUEUE, "Change…", {"Labels": '{"team": "mail"}'},
+        lambda q: q.configure_queue("default", labels={"site": "eu"}), None),
     "another setting": Case(SETTINGS, with_settings, QUEUE, "Change…", {"Jitter": "33"},
         lambda q: q.configure_queue("default", max_depth=9), None),
     "delete a queue": Case("queue.js remove", with_settings, QUEUE, "Delete…", {}, dead, None),
@@ -234,7 +248,7 @@ def test_a_dialog_acts_only_on_what_it_has_shown(q, open_page, name):
     expect(dialog.get_by_role("alert")).to_contain_text(case.refusal)
     for label, value in case.typed.items():
         kept = dialog.get_by_label(label, exact=True).input_value()
-        assert set(value.split("\n")) <= set(kept.split("\n"))
+        assert all(line.strip("{}") in kept for line in value.split("\n"))
 
 
 def refused_once(q, open_page, name):

@@ -100,18 +100,19 @@ function rename(dialog, what, isPossible) {
 
 const hasEnded = (job) => !VERBS.cancel.statuses.includes(job.status) || Boolean(job.dead_letter_source);
 
-/** A request by id would delete a job that was started again, or wake one that now sleeps. The node checks the rest. */
+/** A request by id would delete a job that was started again, restart one that was cancelled, or wake one that now sleeps. */
 function basisOf(verb, shown) {
   const { spares } = VERBS[verb];
-  if (verb !== "purge" && !spares) return UNCHECKED;
+  if (verb === "cancel") return UNCHECKED; // The user wants the jobs stopped, however far they have come.
   const latestOf = (job) => lookLatest(`/jobs/${job.id}`).catch((error) => (error.code === "gone" ? { ...job, isDeleted: true } : Promise.reject(error)));
   function factOf(job) {
     if (spares) return spares(job) ? `waits for ${job.waiting_for}, and is left out` : "";
-    if (job.dead_letter_source) return "Dead letter";
+    if (job.dead_letter_source) return job.finished_at ? `${words(job.status)}, as a dead letter` : "Dead letter";
     return hasEnded(job) ? words(job.status) : "Unfinished";
   }
-  // No action can harm a job that was deleted.
-  const facts = (jobs, before) => Object.fromEntries(jobs.map((job, at) => [`Job ${job.id}`, factOf(job.isDeleted ? before.shown[at] : job)]));
+  // No action can harm a job that was deleted, and a redrive skips one that is alive or has concluded.
+  const isSafe = (job) => job.isDeleted || (verb === "redrive" && !VERBS.redrive.statuses.includes(job.status));
+  const facts = (jobs, before) => Object.fromEntries(jobs.map((job, at) => [`Job ${job.id}`, factOf(isSafe(job) ? before.shown[at] : job)]));
   return { shown, read: () => Promise.all(shown.map(latestOf)), facts };
 }
 

@@ -41,7 +41,8 @@ class Outdated extends Error {
  *   onSubmit    gets the latest state, and a function that checks the state again. Its error is shown in the dialog
  *
  * A field with `data-chosen` keeps even its default across a new state. A field with the method `merge(old, typed, new)`
- * keeps the user's changes instead of the whole input.
+ * keeps the user's changes instead of the whole input. With `conflicts(old, typed, new)`, a field says whether a new
+ * stored value matters at all.
  */
 export function openDialog(basis, formOf) {
   if (basis !== UNCHECKED && !basis.read) throw new TypeError("a dialog needs a basis");
@@ -159,8 +160,9 @@ function changesBetween(view, next, facts = () => ({})) {
   }
   for (const [name, value] of typed) {
     const input = next.inputs.get(name);
-    const isOverwritten = input && ![view.stored.get(name), value].includes(next.stored.get(name));
-    if (isOverwritten && !("chosen" in input.dataset)) changes.set(labelOf(input), conflictText(input));
+    const [old, latest] = [view.stored.get(name), next.stored.get(name)];
+    if (!input || "chosen" in input.dataset || [old, value].includes(latest)) continue;
+    if (input.conflicts?.(old, value, latest) ?? true) changes.set(labelOf(input), conflictText(input));
   }
   return [...changes];
 }

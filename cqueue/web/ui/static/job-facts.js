@@ -35,4 +35,11 @@ export function stepsFact(job) {
   return { Steps: [text, ended.map(({ name, at }) => [name, at])] };
 }
 
+/** The sleeps and waits that have begun, without the pause before the next try of a step. */
+export function waitsFact({ waiting_for: first, waits = [{ names: first ? [first] : [] }], step_errors: errors = [] }) {
+  const isRetried = (name) => errors.some((step) => step.name === name && step.will_retry);
+  const names = waits.flatMap((wait) => wait.names).filter((name) => !isRetried(name));
+  return { "Waits for": names.map(stepLabel).join(", ") };
+}
+
 export const payloadFact = ({ payload }) => ({ Payload: [shortened(described(payload)), payload] });

@@ -87,7 +87,7 @@ function formOf(queue, path, refresh) {
   const priorities = area("priorities", pairLines(set.priorities), "receipt: 100");
   const weights = area("fairness_weights", pairLines(set.fairness_weights), "customer-7: 3");
   const shares = h("select", { name: "fairness_by" }, Object.entries(SHARES).map(([value, title]) => h("option", { value, selected: value === set.fairness_by }, title)));
-  const labels = Object.assign(area("labels", JSON.stringify(set.labels ?? {}, null, 2), '{"team": "mail"}'), { merge: mergedLabels });
+  const labels = Object.assign(area("labels", JSON.stringify(set.labels ?? {}, null, 2), '{"team": "mail"}'), { merge: mergedLabels, conflicts: labelsConflict });
   const url = text(set.push_url, { name: "push_url", type: "url", maxlength: 2_048, placeholder: "https://example.org/jobs" });
   const secret = text("", { name: "push_secret", maxlength: 100, pattern: "whsec_.+", title: "“whsec_” and then a key in Base64", placeholder: set.push_url ? "unchanged" : "whsec_…" });
   const dead = text(set.dead_letter_queue ?? "", { name: "dead_letter_queue", maxlength: 128, placeholder: "none" });
@@ -170,6 +170,12 @@ function numbersOf(input) {
       return [name.trim(), Number(number)];
     }),
   );
+}
+
+/** A request has only the labels that the user has changed. */
+function labelsConflict(old, typed, latest) {
+  const [before, after] = [old, latest].map((text) => JSON.parse(text));
+  return Object.keys(labelsOf(typed, before).labels ?? {}).some((name) => before[name] !== after[name]);
 }
 
 /** The latest labels with the user's changes; null if the input is no JSON object. */
