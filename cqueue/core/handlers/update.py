@@ -25,7 +25,7 @@ from cqueue.core.lifecycle.job_changes import (
     renew,
     wait_max_ms,
 )
-from cqueue.core.lifecycle.repairs import excuse_steps
+from cqueue.core.lifecycle.repairs import excuse_steps, note_new_call
 from cqueue.core.lifecycle.retention import check_capacity
 from cqueue.core.lifecycle.transitions import add_delay, change_queue, drop_timer, join_waitlist, requeue, unindexed
 from cqueue.core.memory.job_memory import is_backing_off, memory_of, reserved
@@ -218,6 +218,7 @@ def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
     job.with_details().own = None
     with expiry.left(state, job):
         renew(state, job, "debounce")
+    note_new_call(state, job)
     expires_in_ms = new.with_details().expires_in_ms if state.rules.jobs_follow_queue_settings else wait_max_ms(new)
     _set(state, job, given, run_at_ms, expires_in_ms if "expires_in_seconds" in replaced else None)
     if gives_way:

@@ -26,6 +26,12 @@ def note_rewind(state: State, job: Job) -> None:
         details.rewound_ms = max(state.now_ms, details.rewound_ms + 1)
 
 
+def note_new_call(state: State, job: Job) -> None:
+    """Count a debounce as a rewind if the job has run, and starts from the top. Its new call has to do all its work."""
+    if job.lease_token and all(step.is_error for step in steps_of(job).values()):
+        note_rewind(state, job)
+
+
 def excuse_steps_of_dead_letter(state: State, job: Job) -> None:
     """Excuse what a dead letter has stored in its dead-letter queue, whose consumers run another program."""
     if not state.rules.repairs_excuse_steps:

@@ -253,6 +253,8 @@ def debounce(state: State, new: NewJob, holder: Record | None) -> bool:
 def replace_job(state: State, job: Record, new: NewJob, run_at_ms: int) -> None:
     """Overwrite a waiting job with the properties of `new`, except its unique key, order key and dependencies."""
     state.forget_attempts(job)
+    if state.rules >= V3_0 and job["lease_token"] and all(step.is_error for _, step in job["steps"]):
+        job["rewound_ms"] = max(state.now_ms, job["rewound_ms"] + 1)
     kept = {"cleanup": job["cleanup"]} if cleanup_of(job).job_id else {}
     job.update(properties(state, new), own=None, order=job["order"], late_ms=0, **kept)
     start_expiry(state, job, run_at_ms)
