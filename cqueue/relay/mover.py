@@ -29,7 +29,7 @@ import msgspec
 from msgspec import Struct
 
 from cqueue import logs
-from cqueue.client.clusters import IDS_EACH
+from cqueue.client.clusters import IDS_EACH, look_up
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
 from cqueue.client.requests import jobs as requests
@@ -403,10 +403,16 @@ class Mover:
         except Refused as error:
             if error.code not in _MISSING:
                 raise
-            is_unused_id = newest_id < marker and newest_id // IDS_EACH == marker // IDS_EACH
-            return None if error.code == "gone" or is_unused_id else "a queue that the worker's token does not allow"
+            is_hidden = error.code != "gone" and self._may_be_used(marker, newest_id)
+            return "a queue that the worker's token does not allow" if is_hidden else None
         is_marker = found.type == _TYPE and _GROUP in found.tags
         return f"the queue {found.queue}" if is_marker and found.queue != self._queue else None
+
+    def _may_be_used(self, job_id: int, newest_id: int) -> bool:
+        """Whether a job may have had this id, judged by the newest id of this relay's cluster."""
+        if job_id // IDS_EACH == newest_id // IDS_EACH:
+            return job_id < newest_id
+        return job_id // IDS_EACH in self._client.run(look_up([self._queue])).numbers.values()
 
     def _marker_after(self, last: _Marker, group: str, rows: Sequence[_Row]) -> NewJob:
         return {

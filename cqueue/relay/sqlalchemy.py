@@ -63,7 +63,12 @@ class EngineSource:
             engine.pool = engine.pool.recreate()
         try:
             with engine.connect() as connection:
-                return work(EngineDatabase(connection))
+                try:
+                    return work(EngineDatabase(connection))
+                except self.errors:
+                    if has_own_pool:  # A wait on the driver may have lost the connection, unknown to SQLAlchemy.
+                        connection.invalidate()
+                    raise
         finally:
             if has_own_pool:
                 engine.pool.dispose()

@@ -6,6 +6,7 @@ import threading
 import psycopg
 import pytest
 from sqlalchemy import MetaData, create_engine, text
+from sqlalchemy.exc import DataError
 from sqlalchemy.orm import Session
 
 from cqueue import App
@@ -68,9 +69,10 @@ def test_a_worker_leaves_the_outbox_to_a_relay_with_another_queue(q, engine, cap
     assert q.count_jobs(type="confirm") == 2
 
 
-def test_a_worker_takes_over_on_a_new_cluster(q, engine):
+@pytest.mark.parametrize("marker", [4711, 10**14 + 1])
+def test_a_worker_takes_over_on_a_new_cluster(q, engine, marker):
     with engine.begin() as connection:
-        connection.execute(text("INSERT INTO cqueue_outbox_position VALUES (4711)"))
+        connection.execute(text("INSERT INTO cqueue_outbox_position VALUES (:marker)"), {"marker": marker})
     app, confirm = shop(engine)
     handle = place(engine, confirm, 1)
     q.run_due(app)
@@ -134,3 +136,18 @@ def test_a_connection_of_psycopg_commits_its_tasks_with_its_rows(q, postgresql, 
     asyncio.run(place_async())
     q.run_due(app)
     assert (handle.result(), [job.result for job in q.iter_jobs(type="confirm")]) == (2, [2, 3])
+
+
+@pytest.mark.relay
+@pytest.mark.gate("nodes")
+def test_composed_sql_and_a_caught_error_in_a_database_that_is_only_read_do_no_harm(q, postgresql, engine, cleanup):
+    reports, confirm = engine_of(postgresql, cleanup), App().task(name="confirm")(lambda: None)
+    with Session(engine) as session:
+        session.execute(text("DELETE FROM cqueue_outbox"))
+        confirm.using(on_commit=session).enqueue()
+        reading = session.connection(bind_arguments={"bind": reports})
+        reading.exec_driver_sql(psycopg.sql.SQL("SELECT {}").format(1))
+        with pytest.raises(DataError):
+            reading.exec_driver_sql("SELECT 1/0")
+        session.commit()
+    assert q.count_jobs() == 1

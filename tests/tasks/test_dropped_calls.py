@@ -1,8 +1,10 @@
 """Closing a session does not silently drop the calls that were made after its last commit."""
 
 import asyncio
+import gc
 from contextlib import suppress
 
+import flask
 import pytest
 from sqlalchemy import MetaData, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession
@@ -117,3 +119,36 @@ def test_a_job_is_not_retried(q, engine, is_scoped):
     q.run_due(app)
     job = handle.job()
     assert (job.status, job.attempt, "dropped them: welcome" in job.errors[0].error) == ("DEAD", 1, True)
+
+
+def test_close_serves_as_a_callback_and_a_test_may_replace_it(q, engine, monkeypatch):
+    welcome, session, closed = task_of(App()), Session(engine), []
+    with monkeypatch.context() as patches:
+        patches.setattr(session, "close", lambda: closed.append(None))
+        with session:
+            welcome.using(on_commit=session).enqueue()
+            session.commit()
+    close = session.close
+    del session
+    gc.collect()
+    close()
+    assert (closed, q.count_jobs()) == ([None], 1)
+
+
+@pytest.mark.usefixtures("q")
+def test_flask_keeps_the_error_of_its_view_and_removes_each_session(engine):
+    scoped, web = scoped_session(sessionmaker(engine)), flask.Flask("shop")
+    welcome = task_of(App())
+    web.teardown_appcontext(lambda _error: scoped.remove())
+
+    @web.post("/<int:status>")
+    def register(status):
+        commit_and_enqueue(scoped, welcome)
+        if status == 500:
+            raise KeyError
+        return flask.abort(status) if status == 403 else ""
+
+    assert [web.test_client().post(f"/{status}").status_code for status in (403, 500)] == [403, 500]
+    with pytest.raises(RuntimeError, match="dropped them"):
+        web.test_client().post("/200")
+    assert not scoped.registry.has()

@@ -9,10 +9,9 @@ from typing import Any, Final, Protocol
 
 from cqueue.relay.database import Statements
 from cqueue.relay.in_worker import Source
+from cqueue.worker.steps.open_writes import code_of
 
 DIALECTS: Final = ("postgresql", "sqlite")
-ENDS_TRANSACTION: Final = re.compile(r"\s*(?:COMMIT|END|ABORT|ROLLBACK(?!(?:\s+\w+)?\s+TO\b))\b", re.IGNORECASE)
-"""Matches the start of a statement that commits or rolls back, except for the rollback of a savepoint."""
 COMMITS: Final = (
     "commits or ends a transaction by itself, so its writes could take effect twice. Remove that commit or rollback,"
     " because the step commits for you. To undo a part of the work, or to catch a failed flush, use a savepoint"
@@ -20,6 +19,23 @@ COMMITS: Final = (
 
 Refuse = Callable[[str], BaseException]
 """Ends the job for a mistake of the step's function, given the rest of the sentence. Returns the exception to raise."""
+
+
+_ENDS: Final = re.compile(r"(?:^|;)\s*(COMMIT|END|ABORT|ROLLBACK(?!(?:\s+\w+)?\s+TO\b))\b", re.IGNORECASE)
+_CREATES: Final = re.compile(r"\bCREATE\b", re.IGNORECASE)
+
+
+def ends_transaction(statement: object) -> bool:
+    """Whether a statement, or one in a script, commits or rolls back more than a savepoint."""
+    if not isinstance(statement, str):
+        return False
+    if ";" not in statement and "--" not in statement and "/*" not in statement:  # a short cut for most statements
+        return _ENDS.match(statement) is not None
+    code = code_of(statement)
+    words = {word.upper() for word in _ENDS.findall(code)}
+    if _CREATES.search(code):  # END also closes the body of a function or trigger.
+        words.discard("END")
+    return bool(words)
 
 
 class Transaction(Statements, Protocol):

@@ -81,9 +81,15 @@ def complete(database: Statements, row_id: str, result: str) -> bool:
     return bool(database.execute("UPDATE cqueue_transactions SET result = %s WHERE id = %s", (result, row_id)).rowcount)
 
 
-def has_any(database: Statements) -> bool:
-    """Whether the table has a row."""
-    return database.execute("SELECT 1 FROM cqueue_transactions LIMIT 1").fetchone() is not None
+def newest_jobs(database: Statements) -> set[str]:
+    """`JOB/CREATED` for the jobs of a few rows that were written or checked last."""
+    rows = database.execute("SELECT id FROM cqueue_transactions ORDER BY check_at DESC LIMIT 10").fetchall()
+    return {row[0].rpartition("/")[0] for row in rows}
+
+
+def is_known(client: Client, identity: str) -> bool:
+    """Whether the nodes have the job `JOB/CREATED`."""
+    return isinstance(_find(client, identity), Job)
 
 
 def delete_old(database: Statements, client: Client) -> bool:
@@ -105,14 +111,20 @@ def delete_old(database: Statements, client: Client) -> bool:
 
 def _may_run_again(client: Client, identity: str, now_s: int) -> bool:
     """Whether the job `JOB/CREATED` is unfinished, or can be redriven."""
+    found = _find(client, identity)
+    if isinstance(found, Job):
+        return found.status != "CONCLUDED"
+    created_s = int(identity.partition("/")[2]) // 1_000
+    return found == "not_found" and now_s < created_s + UNKNOWN_KEPT_S
+
+
+def _find(client: Client, identity: str) -> Job | str:
+    """The job `JOB/CREATED`; or `gone` if it was deleted, or `not_found` if the nodes do not know or show it."""
     job_id, created_ms = map(int, identity.split("/"))
-    is_young = now_s < created_ms // 1_000 + UNKNOWN_KEPT_S
     try:
         job = client.run(minimal.get(job_id))
     except Refused as error:
         if error.code not in {"gone", "not_found"}:
             raise
-        return error.code == "not_found" and is_young
-    if _ms_of(job.created_at) != created_ms:
-        return is_young
-    return job.status != "CONCLUDED"
+        return error.code
+    return job if _ms_of(job.created_at) == created_ms else "not_found"

@@ -7,8 +7,8 @@ under this or an older lease. If the database cannot show that, the attempt fail
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple, Protocol, cast
 
@@ -25,7 +25,7 @@ from cqueue.tasks.transactions import records
 from cqueue.tasks.transactions.databases import COMMITS, AppDatabase, Transaction
 from cqueue.tasks.unsent import Unsent
 from cqueue.worker.handler_run import HandlerRun
-from cqueue.worker.outcomes import Cancelled, Dead, Parked, Retry, StoppedAgain, parked_for_codec, summary_of
+from cqueue.worker.outcomes import Cancelled, Dead, Parked, Retry, StoppedAgain, Suspended, parked_for_codec, summary_of
 from cqueue.worker.settings import Connection
 from cqueue.worker.steps import open_writes
 from cqueue.worker.steps.recorded_call import Encoded
@@ -111,6 +111,22 @@ class TransactionStep:
             with suppress(asyncio.CancelledError):
                 self._database.blocking(self._home.send_calls)
         return result
+
+    @contextmanager
+    def hiding_late_errors(self) -> Iterator[None]:
+        """Surround the whole step. If the job cannot store a committed result, no `except` block may undo the step."""
+        try:
+            yield
+        except Exception as error:
+            if isinstance(error, Cancelled | Suspended) or not (self._has_committed and self.is_recorded):
+                raise
+            if isinstance(error, Dead) and error is self._flow.ending:
+                remedy = (
+                    f"send a result in its place, with `cqueue answer {self._job.id} NAME VALUE`, and redrive the job"
+                )
+                why = f"the transaction step {self._name} has committed its rows, but {error}. To continue, {remedy}"
+                self._flow.replace_ending(Dead(why))
+            raise self._end_unseen(error) from error
 
     async def outlast_cancellation(self, call_step: Callable[[], Awaitable[Any]]) -> Any:
         """Await the whole step. If it is cancelled after its commit, an `except TimeoutError` must not undo it.
@@ -209,7 +225,7 @@ class TransactionStep:
         for unsent in self._calls:
             unsent.commits_with_step = True
         try:
-            data, unfit = self._steps.values.encode(self._name, result)
+            data, unfit = self._steps.values.encode(self._name, result, is_strict=True)
         except Dead as error:
             raise self._flow.end_with(error) from error.__cause__
         finally:

@@ -1,7 +1,8 @@
 """`Upkeep`: what a worker does for the database of its app. It runs the relay, and deletes old records of steps.
 
 An app without the option `outbox` needs a relay only for the tasks that its transaction steps enqueue. Its worker
-starts one when a step needs it, or when it finds records, because a worker that has died may have left such tasks.
+starts one when a step needs it, or when it finds records of its jobs, because a worker that has died may have left
+such tasks.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ log = logs.of(__name__)
 CHECK_S: Final = 3_600.0
 """How often a worker's process looks for old records."""
 RETRY_S: Final = 60.0
-"""The pause after a failed look."""
+"""The pause after a failed look. It doubles up to `CHECK_S`, because a worker may have no use for the database."""
 
 
 class Upkeep:
@@ -43,6 +44,7 @@ class Upkeep:
         self._needs_relay = has_outbox
         self._is_until_empty = False
         self._check_at_s = 0.0
+        self._retry_s = RETRY_S
 
     def run(self, run: Callable[[], None]) -> None:
         """Call `run`, the run of a worker whose processes call `start_needed_relay` and `check` now and then."""
@@ -89,21 +91,26 @@ class Upkeep:
         """Delete the old records that no job needs, if that is due."""
         if clock.monotonic() < self._check_at_s:
             return
-        self._check_at_s = clock.monotonic() + RETRY_S
+        self._check_at_s = clock.monotonic() + self._retry_s
+        self._retry_s = min(2 * self._retry_s, CHECK_S)
         try:
             self._source.use(self._check)
         except self._errors as error:
             log.warning("records_not_checked", error=" ".join(str(error).split()))
         else:
             self._check_at_s = clock.monotonic() + CHECK_S
+            self._retry_s = RETRY_S
         if not self._is_until_empty:  # Each call has a thread of its own.
             self._source.disconnect()
 
     def _check(self, database: Database) -> None:
-        has_records = database.dialect in DIALECTS and has_table(database, records.TABLE) and records.has_any(database)
-        if not has_records:
+        if database.dialect not in DIALECTS or not has_table(database, records.TABLE):
             return
-        if has_table(database, "cqueue_outbox"):
-            self._needs_relay = True
+        jobs = records.newest_jobs(database)
+        if not jobs:
+            return
+        if not self._needs_relay and has_table(database, "cqueue_outbox"):
+            # The records and the outbox may belong to an app with other nodes.
+            self._needs_relay |= any(records.is_known(self._client, job) for job in jobs)
         while records.delete_old(database, self._client):
             pass

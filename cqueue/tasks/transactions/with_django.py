@@ -13,7 +13,7 @@ from django.db import connections, transaction
 
 from cqueue.relay.in_worker import Source
 from cqueue.tasks.django_commits import outbox_module, own_blocks
-from cqueue.tasks.transactions.databases import COMMITS, DIALECTS, ENDS_TRANSACTION, Refuse
+from cqueue.tasks.transactions.databases import COMMITS, DIALECTS, Refuse, ends_transaction
 
 
 class DjangoDatabase:
@@ -92,7 +92,7 @@ class _Transaction:
             wrappers.remove(self._refuse_end)
 
     def _refuse_end(self, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
-        if isinstance(sql, str) and ENDS_TRANSACTION.match(sql):
+        if ends_transaction(sql):
             raise self._refuse(COMMITS)
         return execute(sql, *arguments)
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 from cqueue.client.extras import explain_old
 from cqueue.patches import sqlalchemy as patches
 from cqueue.relay.database import CREATE_TABLES_FROM_METADATA
-from cqueue.tasks.transactions.databases import COMMITS, DIALECTS, ENDS_TRANSACTION, Refuse
+from cqueue.tasks.transactions.databases import COMMITS, DIALECTS, Refuse, ends_transaction
 from cqueue.worker.context import is_async
 
 with explain_old("SQLAlchemy", "the option engine"):
@@ -72,8 +72,6 @@ class EngineDatabase:
         """See `AppDatabase`."""
         if not self.is_async and is_async(function):
             return "has an `async def` function, which needs an AsyncEngine as the App's `engine`"
-        if patches.is_autocommit(self._engine):
-            return "needs transactions, but the App's `engine` is in the mode AUTOCOMMIT"
         return None
 
     @contextmanager
@@ -100,6 +98,8 @@ class _Transaction:
         self.connection = plain.connection()
         self.dialect = self.connection.dialect.name
         self.owned = (plain, self.connection)
+        if _commits_each_statement(self.connection):
+            raise refuse("needs transactions, but the App's `engine` or its driver is in the mode AUTOCOMMIT")
 
     def is_named_by(self, on_commit: object) -> bool:
         return any(on_commit is each for each in (self.on_commit, self._plain, self._scoped))
@@ -149,6 +149,17 @@ class _Transaction:
             current.reset(token)
 
 
+def _commits_each_statement(connection: Connection) -> bool:
+    """Whether a connection that SQLAlchemy has begun has no transaction in the database, and will get none."""
+    driver = connection.connection.driver_connection
+    in_transaction = getattr(driver, "in_transaction", None)  # Only the drivers of SQLite tell.
+    if in_transaction:
+        return False
+    if in_transaction is False and getattr(driver, "isolation_level", "") is None:
+        return True
+    return patches.is_autocommit(connection)
+
+
 @cache
 def _watch_commits() -> None:
     event.listen(Engine, "commit", _refuse_commit)
@@ -166,5 +177,5 @@ def _refuse_commit(connection: Connection) -> None:
 
 
 def _refuse_end(connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
-    if connection in _by_connection and ENDS_TRANSACTION.match(statement):
+    if connection in _by_connection and ends_transaction(statement):
         raise _by_connection[connection].refuse(COMMITS)

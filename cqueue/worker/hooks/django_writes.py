@@ -67,7 +67,7 @@ class _Watcher:
             return result
         if rollback := ROLLBACK.match(str(sql)):
             self._open = {write: first for write, first in self._open.items() if first < int(rollback[1])}
-        elif self._is_in_transaction() and open_writes.is_write(str(sql)):
+        elif self._is_in_transaction() and open_writes.is_write(sql):
             self.note_write()
         return result
 

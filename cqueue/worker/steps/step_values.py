@@ -43,8 +43,10 @@ class StepValues:
         """Let this function encode the result of a step that has a type."""
         self._encoders[name] = encoder
 
-    def encode(self, name: str, result: Any) -> tuple[bytes, Dead | None]:
+    def encode(self, name: str, result: Any, *, is_strict: bool = False) -> tuple[bytes, Dead | None]:
         """The JSON of a step's result, and the exception to raise once it is stored, if its type would change it.
+
+        is_strict: also return an exception if the type would not take the result at all.
 
         Raises:
             Dead: the result cannot be stored.
@@ -61,8 +63,9 @@ class StepValues:
                 warn_of_losses(result, self._job_type, field_of("step", name))
             else:
                 data = encoder(result, self._job_type, field_of("step", name))
-        except msgspec.ValidationError:
-            pass  # A value that cannot be decoded parks the job in `convert`. A changed value would pass there.
+        except msgspec.ValidationError as error:
+            if is_strict:  # Otherwise such a value parks the job in `convert`. A changed value would pass there.
+                unfit = Dead(_unfit(name, error, "Correct the result or the annotation"))
         except Exception as error:  # noqa: BLE001 - Encoding runs code of the result, which is stored all the same.
             advice = "Or let the step return only the parts that you need, as a dataclass or as plain JSON"
             unfit = Dead(_unfit(name, error, advice))

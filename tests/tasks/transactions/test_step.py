@@ -3,14 +3,17 @@
 import asyncio
 import threading
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import MetaData, create_engine, text
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy import MetaData, NullPool, create_engine, text
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from cqueue import App, Dead, context, testing
 from cqueue.sqlalchemy import add_tables
 from cqueue.tasks.transactions import records
+from cqueue.tasks.transactions.databases import ends_transaction
+from cqueue.tasks.transactions.upkeep import Upkeep
 from cqueue.worker.link import made_up_job
 from cqueue.worker.steps.step_sender import StepSender
 from tests.support import eventually
@@ -121,12 +124,16 @@ def in_a_thread(session):
     thread.join()
 
 
+def in_a_script(session):
+    session.execute(text("-- from a file\nINSERT INTO bookings VALUES (';'); COMMIT;"))
+
+
 def rolls_back(session):
     book(session)
     session.rollback()
 
 
-@pytest.mark.parametrize("function", [in_another_session, in_a_thread, rolls_back])
+@pytest.mark.parametrize("function", [in_another_session, in_a_thread, rolls_back, in_a_script])
 def test_each_way_to_end_the_transaction_is_refused(q, engine, function):
     app = App(engine=engine)
     handle = task_with(app, function).enqueue()
@@ -161,6 +168,10 @@ def test_open_writes_in_another_database_keep_the_step_from_committing(engine, c
     assert count(engine) == 0
 
 
+def without_pool(engine, **connect_args):
+    return create_engine(engine.url, connect_args=connect_args, poolclass=NullPool)
+
+
 async def awaits(_session): ...
 
 
@@ -169,6 +180,8 @@ async def awaits(_session): ...
     [
         (lambda _engine: None, book, "has no database"),
         (lambda engine: engine.execution_options(isolation_level="AUTOCOMMIT"), book, "AUTOCOMMIT"),
+        (lambda engine: without_pool(engine, isolation_level=None), book, "AUTOCOMMIT"),
+        (lambda engine: without_pool(engine, autocommit=True), book, "AUTOCOMMIT"),
         (lambda engine: engine, awaits, "needs an AsyncEngine"),
     ],
 )
@@ -198,3 +211,97 @@ def test_a_timeout_between_the_commit_and_the_saving_of_the_result_runs_no_excep
     handle = pay.enqueue()
     q.run_due(app)
     assert (handle.result(), count(engine)) == ([1, True], 1)
+
+
+def test_a_flush_into_a_second_database_of_the_session_is_refused(engine, tmp_path):
+    class Base(DeclarativeBase):
+        pass
+
+    class Payment(Base):
+        __tablename__ = "payments"
+        id: Mapped[int] = mapped_column(primary_key=True)
+
+    other = create_engine(f"sqlite:///{tmp_path / 'other.db'}", poolclass=NullPool)
+    Base.metadata.create_all(other)
+    app = App(engine=sessionmaker(engine, binds={Payment: other}))
+    with pytest.raises(Dead, match="another session or database"):
+        task_with(app, lambda session: session.add(Payment()))()
+    assert count(other, "payments") == 0
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "ROLLBACK TO SAVEPOINT a; SELECT '; commit'",
+        "CREATE TRIGGER a AFTER INSERT ON b BEGIN SELECT 1; END",
+        "DO $$ BEGIN PERFORM 1; END $$",
+        b"SELECT 1",
+    ],
+)
+def test_a_savepoint_a_string_or_a_body_ends_no_transaction(statement):
+    assert not ends_transaction(statement)
+
+
+def test_a_result_that_its_type_does_not_take_rolls_back(q, engine):
+    def function(session) -> int:
+        book(session)
+        return "seven"
+
+    app = App(engine=engine)
+    handle = task_with(app, function).enqueue()
+    q.run_due(app)
+    assert (handle.status(), count(engine)) == ("DEAD", 0)
+
+
+def test_a_result_that_the_nodes_reject_runs_no_except_block_and_can_be_replaced(q, engine):
+    app, caught = App(engine=engine), []
+
+    @app.task
+    def pay():
+        try:
+            return context().transaction("book", lambda session: book(session) * 2_000_000 * "x")
+        except Exception as error:
+            caught.append(error)
+            raise
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    assert (handle.status(), caught, "has committed its rows" in handle.job().errors[0].error) == ("DEAD", [], True)
+    q.answer(handle.id, "book", "small")
+    q.redrive(handle.id)
+    q.run_due(app)
+    assert (handle.result(), count(engine)) == ("small", 1)
+
+
+def test_a_debounced_call_does_not_find_the_record_of_the_call_that_it_replaces(q, engine, monkeypatch):
+    app = App(engine=engine)
+    pay = task_with(app, book).using(unique_key="index", unique_replace=True)
+    handle = pay.enqueue()
+    with monkeypatch.context() as patches:
+        patches.setattr(StepSender, "add_result", lambda *_: 1 / 0)  # The result never reaches the job.
+        q.run_due(app)
+    assert (pay.enqueue().id, count(engine)) == (handle.id, 1)
+    q.run_due(app, retries=True)
+    assert (handle.status(), count(engine)) == ("CONCLUDED", 2)
+
+
+def test_only_the_records_of_its_own_jobs_let_a_worker_relay_the_outbox(q, engine):
+    source, job = App(engine=engine)._database().source, q.get(q.enqueue().id)
+    for identity, relayed in ((f"{job.id}/0/other", 0), (records.id_of(job, "book"), 1)):
+        with engine.begin() as connection:
+            connection.execute(text("DELETE FROM cqueue_outbox"))
+            connection.execute(text("""INSERT INTO cqueue_outbox (job) VALUES ('{"type": "mail"}')"""))
+            connection.execute(text("INSERT INTO cqueue_transactions VALUES (:id, 1, 1 << 40, '1')"), {"id": identity})
+        upkeep = Upkeep(source, q, "cqueue-relay", has_outbox=False, is_relayed=False)
+        upkeep.check()
+        upkeep.run_until_empty(lambda: None)
+        assert q.count_jobs(type="mail") == relayed
+
+
+def test_a_worker_asks_an_unreachable_database_less_and_less_often(q, tmp_path, monkeypatch, caplog):
+    source = App(engine=create_engine(f"sqlite:///{tmp_path}/missing/shop.db"))._database().source
+    upkeep = Upkeep(source, q, "cqueue-relay", has_outbox=False, is_relayed=False)
+    for minute in range(60):
+        monkeypatch.setattr("cqueue.tasks.transactions.upkeep.clock", SimpleNamespace(monotonic=lambda: 60 * minute))  # noqa: B023
+        upkeep.check()
+    assert caplog.text.count("records_not_checked") == 6

@@ -8,6 +8,7 @@ import weakref
 from contextlib import suppress
 
 import pytest
+from psycopg.sql import SQL, Identifier
 from sqlalchemy import create_engine, event, func, insert, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
@@ -195,6 +196,7 @@ def test_a_flush_does_not_examine_the_objects_that_the_step_has_yet_to_add(engin
         "/* why */ explain (format json, analyze false) delete from rows",
         "EXPLAIN QUERY PLAN INSERT INTO rows VALUES (1)",
         "SELECT * FROM rows FOR UPDATE",
+        "-- for the report\nCREATE TEMP TABLE sums AS SELECT 1",
     ],
 )
 def test_comments_strings_and_plans_are_no_writes(statement):
@@ -212,6 +214,8 @@ def test_comments_strings_and_plans_are_no_writes(statement):
         "EXPLAIN (VERBOSE, ANALYZE) DELETE FROM rows",
         "EXPLAIN SELECT 1; DELETE FROM rows",
         "DO $$ BEGIN DELETE FROM rows; END $$",
+        "SET LOCAL lock_timeout = 1; DO $$ BEGIN DELETE FROM rows; END $$",
+        SQL("DELETE FROM {}").format(Identifier("rows")),
     ],
 )
 def test_a_write_counts_beside_comments_and_strings(statement):

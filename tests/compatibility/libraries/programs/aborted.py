@@ -34,11 +34,22 @@ async def begin(outer=None):
             yield session
 
 
+def abort_another_transaction():
+    from django.db import transaction
+
+    with transaction.atomic(), suppress(Exception):
+        bank.query("SELECT 1/0")
+
+
 async def main():
     for way in ("aborted", "savepoint", "no-task"):
         try:
             async with begin() as session:
                 await bank.book(session, way)
+                if way == "savepoint" and sys.argv[1] == "django":
+                    from django.db import transaction
+
+                    transaction.on_commit(abort_another_transaction)
                 if way != "no-task":
                     confirm.using(on_commit=session).enqueue()
                 with suppress(Exception):
