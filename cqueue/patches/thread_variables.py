@@ -13,8 +13,23 @@ from typing import Any, Final
 
 _OWN: Final = "cqueue_"
 """How the names of the context variables start that belong to a job."""
-_thread: Final = threading.local()
-"""Has the `context` of all calls in a pool's thread, so that one call can reset what an earlier call has set."""
+
+
+class _OfThread(threading.local):
+    """The one context of all calls in a pool's thread, so that a call can reset what an earlier call has set."""
+
+    def __init__(self) -> None:
+        self.context: Context | None = None
+
+    def own_context(self) -> Context:
+        """A context without cqueue's variables, because a variable cannot be removed from the thread's context."""
+        if self.context is None:
+            self.context = Context()
+            self.context.run(_set_variables, copy_context(), own=False)
+        return self.context
+
+
+_thread: Final = _OfThread()
 
 
 @cache
@@ -73,10 +88,7 @@ def _has_own_interpreters(pool: ThreadPoolExecutor) -> bool:
 
 def _call_for[T](caller: Context, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
     """Call a function with cqueue's variables of `caller`, and with all other variables of this thread."""
-    if not hasattr(_thread, "context"):
-        _thread.context = Context()  # A variable cannot be removed from the thread's own context.
-        _thread.context.run(_set_variables, copy_context(), own=False)
-    context: Context = _thread.context
+    context = _thread.own_context()
     tokens = context.run(_set_variables, caller, own=True)
     try:
         return context.run(function, *args, **kwargs)
