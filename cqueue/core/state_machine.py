@@ -207,7 +207,9 @@ class StateMachine:
     def makes_ready_soon(self, queues: tuple[str, ...]) -> bool:
         """Whether these queues may have overdue SCHEDULED jobs, as each log entry makes only a limited number ready."""
         state = self.state
-        if state.paused_ms or state.due.from_ms > state.now_ms or (state.due.next_ms() or NEVER_MS) > state.now_ms:
+        if state.paused_ms or state.due.from_ms > state.now_ms:
+            return False
+        if (state.due.next_ms() or NEVER_MS) > state.now_ms:
             return False
         return any(name in state.queues and state.queues[name].counts[SCHEDULED] for name in queues)
 
@@ -219,7 +221,9 @@ class StateMachine:
         if known is None:
             return True
         settings = known.settings
-        return not (settings.paused or settings.delay_ms or known.is_limited or isinstance(known.ready, FairQueue))
+        if settings.paused or settings.delay_ms:
+            return False
+        return not (known.is_limited or isinstance(known.ready, FairQueue))
 
     def next_due_ms(self) -> int | None:
         """The log time at which the next timer fires, possibly in the past; None if no timer is set."""
@@ -399,6 +403,7 @@ def _expire_unserved(state: State, count_max: int) -> None:
         for name in state.queue_expiries.take_due(state.now_ms, 1):
             queue = state.queues[name]
             queue.expiry_due_ms = 0
-            for job_id in queue.first_waits.take_due(state.now_ms, 1) if queue.first_waits is not None else ():
-                finish(state, state.jobs[job_id], "expire")
+            if queue.first_waits is not None:
+                for job_id in queue.first_waits.take_due(state.now_ms, 1):
+                    finish(state, state.jobs[job_id], "expire")
             expiry.plan(state, queue)

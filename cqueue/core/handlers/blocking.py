@@ -37,7 +37,10 @@ def hold_back_new(state: State, added: list[Job], parents: dict[int, Parents]) -
 
     `parents` maps job ids to their parents. A job with parents is BLOCKED even if all of them have already finished.
     """
-    for job in added if parents else [job for job in added if job.details is not None and job.details.order]:
+    if not parents:
+        detailed = [job for job in added if job.details is not None]
+        added = [job for job in detailed if job.order_key]
+    for job in added:
         if job.id in parents:
             job.with_details().parents = parents[job.id]
         key = job.order_key
@@ -146,7 +149,7 @@ def _ended(state: State, parents: Parents) -> dict[int, Status | None]:
 def _evaluate(state: State, job: Job, parents: Parents, ended: dict[int, Status | None]) -> None:
     """Let a BLOCKED job keep waiting, go on or be cancelled after some of its parents have ended."""
     failed = {parent_id: status for parent_id, status in ended.items() if status != CONCLUDED}
-    if parents.on_failure != "run" and any(each and _has_cleanup(each) for each in state.jobs.find(list(failed))):
+    if parents.on_failure != "run" and any(map(_has_cleanup, state.jobs.stored(list(failed)))):
         cleanups.mark_undone(state, job)
     if failed and parents.on_failure == "cancel":
         parent_id, status = next(iter(failed.items()))
@@ -244,7 +247,10 @@ def cancelled_with(state: State, job_id: int, counted: set[int]) -> int:
 
 def doomed_dependents(state: State, job_id: int, look_max: int | None = None) -> list[int]:
     """The ids of the direct dependents that are cancelled if the job ends without success, of the first `look_max`."""
-    dependents = state.jobs.find(state.dependencies.children(job_id, look_max))
-    blocked = [job for job in dependents if job and job.status == BLOCKED]
-    awaiting = [(job.id, job.parents) for job in blocked if job.parents and job_id in job.parents.waits_for]
-    return [dependent_id for dependent_id, parents in awaiting if parents.on_failure == "cancel"]
+    doomed = []
+    for job in state.jobs.stored(state.dependencies.children(job_id, look_max)):
+        if job.status != BLOCKED or not job.parents:
+            continue
+        if job_id in job.parents.waits_for and job.parents.on_failure == "cancel":
+            doomed.append(job.id)
+    return doomed

@@ -89,7 +89,8 @@ def _sample(state: State, queue: Queue) -> list[Job]:
     step = sum(map(len, blocks)) // JOBS_MAX | 1  # odd, because keys often alternate
     sample = chain.from_iterable([block[number % step :: step] for number, block in enumerate(blocks)])
     jobs = islice(filter(None, sample), 2 * JOBS_MAX)
-    return [job for job in jobs if job.queue == queue.name and job.status in _STATUSES]
+    of_queue = [job for job in jobs if job.queue == queue.name]
+    return [job for job in of_queue if job.status in _STATUSES]
 
 
 class _Tally:

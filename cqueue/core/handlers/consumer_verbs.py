@@ -23,7 +23,7 @@ from cqueue.core.handlers.steps import (
 from cqueue.core.handlers.update import check_moved_memory
 from cqueue.core.lifecycle import eviction, job_output, margin, queue_limits, retries, shared_time, transitions, tries
 from cqueue.core.lifecycle.job_changes import expire_when_due
-from cqueue.core.lifecycle.steps import steps_of
+from cqueue.core.lifecycle.steps import steps_of, waits_of
 from cqueue.core.memory.job_memory import (
     CHILD_BYTES,
     STEP_BYTES,
@@ -73,15 +73,26 @@ def needs_of(state: State, job: Job, item: Any) -> eviction.Needs:
     if isinstance(item, ops.Conclusion) and len(item.result or b"") > constants.SMALL_RESULT_BYTES_MAX:
         added_bytes = len(item.result or b"") - reserved(job)
     elif isinstance(item, ops.Report):
-        stored = {(name, step.value) for name, step in steps_of(job).items()}
-        steps = [*item.steps, *((error.name, error.value) for error in item.step_errors or ())]
-        sizes = [STEP_BYTES + len(name) + len(value) for name, value in steps if value and (name, value) not in stored]
-        added_bytes = sum(sizes) - reserved_for_steps(job)
+        added_bytes = _bytes_of_new_steps(job, item) - reserved_for_steps(job)
     elif isinstance(item, ops.Held):
-        running = {wait.names for wait in (job.details.waits if job.details else ())}
-        names = [name for wait in wanted_waits(item) if wait.names not in running for name in wait.names]
-        added_bytes = sum([STEP_BYTES + len(name) for name in names]) - reserved_for_steps(job)
+        added_bytes = _bytes_of_new_waits(job, item) - reserved_for_steps(job)
     return {**needs, job.queue: needs.get(job.queue, 0) + added_bytes} if added_bytes > 0 else needs
+
+
+def _bytes_of_new_steps(job: Job, report: ops.Report) -> int:
+    stored = {(name, step.value) for name, step in steps_of(job).items()}
+    errors = [(error.name, error.value) for error in report.step_errors or ()]
+    total = 0
+    for name, value in (*report.steps, *errors):
+        if value and (name, value) not in stored:
+            total += STEP_BYTES + len(name) + len(value)
+    return total
+
+
+def _bytes_of_new_waits(job: Job, held: ops.Held) -> int:
+    running = {wait.names for wait in waits_of(job)}
+    new_waits = [wait for wait in wanted_waits(held) if wait.names not in running]
+    return sum([STEP_BYTES + len(name) for wait in new_waits for name in wait.names])
 
 
 def refuse_and_fail(state: State, job: Job, why: str) -> Refusal:
@@ -217,7 +228,8 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     counts_run = state.rules.reports_give_run_times and not is_cancelled
     if counts_run and item.run_ms is not None and state.statistics is not None:
         state.statistics.runs_ms[job.id] = item.run_ms
-    if item.error and job.details is not None and job.details.changes and state.rules.old_errors_are_shortened:
+    may_shorten = item.error and state.rules.old_errors_are_shortened
+    if may_shorten and job.details is not None and job.details.changes:
         _shorten_older_errors(state, job, job.details)
     if item.error and state.rules.errors_need_memory and not _has_memory_for_error(state, job, len(item.error)):
         item = replace(item, error=tail(item.error, constants.SHORT_ERROR_CHARS_MAX))

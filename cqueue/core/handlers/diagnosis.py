@@ -40,7 +40,7 @@ SAMPLE_JOBS: Final = 1_000
 
 def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
     """Answer `Diagnose` as of `now_ms`."""
-    queues = [queue for name, queue in state.queues.items() if reach is None or reaches(reach, name)]
+    queues = [queue for name, queue in state.queues.items() if reaches(reach, name)]
     letters = {queue.settings.dead_letter_queue for queue in queues}
     busy = [queue for queue in queues if not queue.is_idle]
     visits = VISITS_MAX // (len(busy) or 1) + 1
@@ -57,7 +57,14 @@ def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
             findings += _unread(state, name, now_ms)
     health = [_health(state, queue, now_ms, visits, takes_dead_letters=queue.name in letters) for queue in queues]
     error_bytes = {name: taken for name, taken in _error_bytes(state).items() if reaches(reach, name)}
-    return Diagnosis(now_ms, state.now_ms // MINUTE_MS, health, findings, state.jobs.marked(), error_bytes)
+    return Diagnosis(
+        now_ms=now_ms,
+        minute=state.now_ms // MINUTE_MS,
+        queues=health,
+        findings=findings,
+        failed_ranges=state.jobs.marked(),
+        error_bytes=error_bytes,
+    )
 
 
 def _paused_keys(queues: list[Queue]) -> Iterator[Finding]:
@@ -86,7 +93,9 @@ def _error_bytes(state: State) -> Counter[str]:
         return taken
     step = len(state.jobs) // SAMPLE_JOBS | 1  # odd, because types of jobs often alternate
     for job in islice(filter(None, chain.from_iterable(state.jobs.blocks())), 0, None, step):
-        for change in errors_of(job.details) if job.details is not None and not job.finished_index else ():
+        if job.details is None or job.finished_index:
+            continue
+        for change in errors_of(job.details):
             taken[job.queue] += step * (len(change.error or "") + 2 * CHANGE_BYTES)  # the lease, and its end
     return taken
 
@@ -95,8 +104,8 @@ def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_
     settings, counts, depth = queue.settings, queue.counts, queue.depth
     ready_ms, limited_by = _longest_wait(state, queue, now_ms)
     is_transient = queue.name.endswith(TRANSIENT)
-    # Dead letters wait until a person looks at them.
-    needs_consumer = counts[QUEUED] and not (state.is_paused(queue) or takes_dead_letters or is_transient)
+    may_wait = state.is_paused(queue) or takes_dead_letters or is_transient  # Dead letters wait for a person.
+    needs_consumer = counts[QUEUED] and not may_wait
     waited_ms = now_ms - ready_ms if needs_consumer else 0
     reasons = []
     has_expired = counts[EXPIRED] or settings.retention_ms < constants.LATELY_MS  # else they were redriven or purged
@@ -112,24 +121,28 @@ def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_
         reasons.append("limited")
     if waited_ms >= constants.UNATTENDED_MS and not (limited_by or _may_be_attended(state, queue, now_ms)):
         reasons.append("no_consumer")
+    dead = first_deletion_ms = 0
+    if not is_transient:
+        dead = counts[DEAD]
+        first_deletion_ms = first_deletion_of_dead(state, queue)
     return QueueHealth(
-        queue.name,
-        reasons,
-        depth,
-        counts[QUEUED],
-        counts[BLOCKED],
-        counts[EXPIRED],
-        queue.count_recent(FAILURES),
-        queue.count_recent(("conclude",)),
-        queue.account.bytes,
-        ready_ms,
-        queue.expired_ms,
-        queue.pauses[-1][0] if queue.pauses else 0,
-        limited_by,
-        0 if is_transient else counts[DEAD],
-        0 if is_transient else first_deletion_of_dead(state, queue),
-        _behind_retries(state, queue, visits),
-        _last_dead_id(state, queue, visits),
+        queue=queue.name,
+        reasons=reasons,
+        depth=depth,
+        ready=counts[QUEUED],
+        blocked=counts[BLOCKED],
+        expired=counts[EXPIRED],
+        failed=queue.count_recent(FAILURES),
+        concluded=queue.count_recent(("conclude",)),
+        bytes=queue.account.bytes,
+        ready_ms=ready_ms,
+        expired_ms=queue.expired_ms,
+        paused_ms=queue.pauses[-1][0] if queue.pauses else 0,
+        limited_by=limited_by,
+        dead=dead,
+        dead_until_ms=first_deletion_ms,
+        behind_retries=_behind_retries(state, queue, visits),
+        last_dead_id=_last_dead_id(state, queue, visits),
     )
 
 
@@ -138,8 +151,9 @@ def _last_dead_id(state: State, queue: Queue, visits: int) -> int:
         return 0
     lasts = []
     for rank in (finished_lists.FAILURES, finished_lists.SPARED_FAILURES):
-        jobs = map(state.jobs.get, queue.retention_lists[rank].last_added(visits))
-        dead = (job for job in jobs if job and job.status == DEAD and job.queue == queue.name)
+        jobs = filter(None, map(state.jobs.get, queue.retention_lists[rank].last_added(visits)))
+        of_queue = (job for job in jobs if job.queue == queue.name)
+        dead = (job for job in of_queue if job.status == DEAD)
         lasts += [(job.finished_ms, job.id) for job in islice(dead, 1)]
     return max(lasts, default=(0, 0))[1]
 
@@ -174,9 +188,12 @@ def _denies_consumers(queue: Queue) -> bool:
 def _behind_retries(state: State, queue: Queue, visits: int) -> int:
     jobs = [state.jobs[job_id] for job_id in islice(queue.demand.ordered_retries, visits)]
     failing = [job for job in jobs if tries_of(job).failures >= constants.RETRYING_ATTEMPTS]
-    return sum(
-        [state.order_keys.count_behind(job) for job in failing if (last := failure_of(job)) and not last.is_poll]
-    )
+    behind = 0
+    for job in failing:
+        last = failure_of(job)
+        if last and not last.is_poll:
+            behind += state.order_keys.count_behind(job)
+    return behind
 
 
 def _may_be_attended(state: State, queue: Queue, now_ms: int) -> bool:
@@ -202,7 +219,7 @@ def _findings(state: State, queue: Queue, now_ms: int, visits: int) -> Iterator[
         yield Finding("throttled", queue.name, detail=f"the limit key {keys[0]}")
     elif queue.demand.throttled:
         yield Finding("throttled", queue.name, detail=f"job {next(iter(queue.demand.throttled))}")
-    for name in islice(queue.demand.shares, visits) if len(queue.demand.shares) else ():
+    for name in islice(queue.demand.shares, visits):
         limit = state.shared_limits.defined.get(name)
         if limit is None:
             yield Finding("limit_missing", name, detail=queue.name)

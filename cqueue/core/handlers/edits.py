@@ -149,7 +149,9 @@ def receiver_id(state: State, queue: str, key: str) -> int | None:
     """The id of the job that takes the messages for a unique key: its holder, or the begun job that an edit follows."""
     holder_id = state.uniques.holder(queue, key, state.now_ms)
     holder = state.jobs.get(holder_id or 0)
-    if holder is None or holder.status != BLOCKED or not holder.order_key or not state.rules.edits_follow_runs:
+    if holder is None or not state.rules.edits_follow_runs:
+        return holder_id
+    if holder.status != BLOCKED or not holder.order_key:
         return holder_id
     first = state.jobs.get(state.order_keys.first(holder))  # None if that job has ended in this operation
     if first is None or not _has_key(first, queue, key) or _unique_of(first).scope != "unfinished":

@@ -72,10 +72,11 @@ def is_spared(state: State, job: Job, tags: TagHashes) -> bool:
 def _is_shared(state: State, job: Job, name: str) -> bool:
     """Whether a job, or an ancestor with the same value of the tag, is unfinished and also works for another value."""
     shared = state.erasure_notes.shared_tags
-    return any(
-        name in shared.get(each.id, ()) and each.status not in FINISHED and each.tags.get(name) == job.tags[name]
-        for each in state.lineage(job)
-    )
+    for each in state.lineage(job):
+        is_shared = name in shared.get(each.id, ()) and each.status not in FINISHED
+        if is_shared and each.tags.get(name) == job.tags[name]:
+            return True
+    return False
 
 
 def _delete(state: State, job: Job, tags: TagHashes) -> None:
@@ -113,8 +114,8 @@ def _stored_or_linked(state: State, ids: list[int]) -> list[int]:
     """The ids without those of deleted jobs from which no stored job derives, such as most jobs of a purge."""
     linked = {*state.dependencies.parents_among(ids), *state.next_jobs.among(ids)}
     linked.update(filter(state.children.by_parent.__contains__, ids))
-    found = zip(ids, state.jobs.find(ids), strict=True)
-    return [job_id for job_id, job in found if job is not None or job_id in linked]
+    linked.update([job.id for job in state.jobs.stored(ids)])
+    return [job_id for job_id in ids if job_id in linked]
 
 
 def trace(state: State, query: TraceJobs) -> Traced:
@@ -154,6 +155,9 @@ def _add_traced(state: State, job: Job, traced: Traced) -> None:
 
 def _gathers_of(state: State, traced: Traced) -> list[tuple[int, str]]:
     """The steps under which parents have the traced jobs. A task of Celery never asks for the results of children."""
-    groups = {job.origin.group for job in state.jobs.some(traced.ids) if job.origin and "task_id" not in job.tags}
-    parents = state.jobs.some(sorted(set(traced.parents)))
-    return [(job.id, name) for job in parents for name, ranges in groups_of(job).items() if ranges[0][0] in groups]
+    not_of_celery = [job for job in state.jobs.some(traced.ids) if "task_id" not in job.tags]
+    groups = {job.origin.group for job in not_of_celery if job.origin}
+    gathers = []
+    for parent in state.jobs.some(sorted(set(traced.parents))):
+        gathers += [(parent.id, name) for name, ranges in groups_of(parent).items() if ranges[0][0] in groups]
+    return gathers

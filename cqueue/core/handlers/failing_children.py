@@ -45,7 +45,7 @@ def _descendants(state: State, job: Job, reach: Reach | None) -> Iterator[Job]:
             return
         ids = list(islice(awaited_children(parents.popleft()), ids_left))
         ids_left -= len(ids)
-        children = [child for child in state.jobs.find(ids) if child and reaches(reach, child.queue)]
+        children = [child for child in state.jobs.stored(ids) if reaches(reach, child.queue)]
         parents += [child for child in children if child.details and child.details.waits_for]
         yield from children
 

@@ -37,24 +37,29 @@ _LIMITS: Final = (
 def placement(state: State, query: GetPlacement) -> Placement:
     """Answer `GetPlacement`."""
     with_keys = {*islice(state.order_keys.queues(), KEYS_MAX), *islice(state.uniques.queues(), KEYS_MAX)}
-    queues = {
-        name: QueuePlacement(
-            unfinished=queue.depth + len(queue.leased),
-            is_paused=queue.settings.paused,
-            limits=_changed(queue, _LIMITS),
-            settings=_changed(queue, _NAMES),
-            has_keys=name in with_keys or _has_key_in_front(state, queue),
-            shared_limits=list(islice(queue.demand.shares, SHARED_LIMITS_MAX)),
-            paused_keys=[key for key, each in queue.settings.key_overrides.items() if each.paused],
-            limited_keys=[
-                key for key, each in queue.settings.key_overrides.items() if each.limits != NO_OVERRIDE.limits
-            ],
-        )
-        for name, queue in state.queues.items()
-        if reaches(query.reach, name)
-    }
+    queues = {}
+    for name, queue in state.queues.items():
+        if reaches(query.reach, name):
+            has_keys = name in with_keys or _has_key_in_front(state, queue)
+            queues[name] = _placement_of(queue, has_keys=has_keys)
     schedules = {each.name: each.settings.job.queue for each in state.schedules}
     return Placement(queues, {name: queue for name, queue in schedules.items() if reaches(query.reach, queue)})
+
+
+def _placement_of(queue: Queue, *, has_keys: bool) -> QueuePlacement:
+    overrides = queue.settings.key_overrides.items()
+    paused_keys = [key for key, each in overrides if each.paused]
+    limited_keys = [key for key, each in overrides if each.limits != NO_OVERRIDE.limits]
+    return QueuePlacement(
+        unfinished=queue.depth + len(queue.leased),
+        is_paused=queue.settings.paused,
+        limits=_changed(queue, _LIMITS),
+        settings=_changed(queue, _NAMES),
+        has_keys=has_keys,
+        shared_limits=list(islice(queue.demand.shares, SHARED_LIMITS_MAX)),
+        paused_keys=paused_keys,
+        limited_keys=limited_keys,
+    )
 
 
 def _changed(queue: Queue, fields: Iterable[str]) -> list[str]:

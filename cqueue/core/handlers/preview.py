@@ -45,13 +45,14 @@ def preview(state: State, query: Preview) -> Previewed | Refusal:
             if state.children.is_parent(job_id) and _revives(job, operation):
                 revived.add(job_id)
     failing = state.jobs.some(sorted(cancelled.named | cancelled.descendants | cancelled.dependents))
+    cleanups = [job.id for job in failing if job.cleanup.is_reserved]
     return Previewed(
-        [outcomes[job_id] for job_id in operation.ids],
-        sorted(cancelled.descendants),
-        sorted(cancelled.dependents),
-        [job.id for job in failing if job.cleanup.is_reserved],
-        sorted(revived - query.revived),
-        repeated,
+        outcomes=[outcomes[job_id] for job_id in operation.ids],
+        descendants=sorted(cancelled.descendants),
+        dependents=sorted(cancelled.dependents),
+        with_cleanups=cleanups,
+        revived=sorted(revived - query.revived),
+        repeated_steps=repeated,
     )
 
 
@@ -73,8 +74,10 @@ def _is_accessible(state: State, job: Job, query: Preview) -> bool:
 def _revives(job: Job, operation: ops.ById) -> bool:
     if isinstance(operation, ops.Update):
         return job.is_dead_letter and operation.changes.queue not in {None, job.queue}
+    if not isinstance(operation, ops.Redrive):
+        return False
     # A finished dead letter runs again in its dead-letter queue, and keeps its clean-up.
-    return isinstance(operation, ops.Redrive) and not (job.cleanup.job_id and job.is_dead_letter and job.finished_ms)
+    return not (job.cleanup.job_id and job.is_dead_letter and job.finished_ms)
 
 
 class _Cancelled:
@@ -110,7 +113,8 @@ class _Cancelled:
             below = () if job_id in self.descendants else self._state.children.unfinished_descendants(job_id)
             doomed = doomed_dependents(self._state, job_id, constants.LOOK_JOBS_MAX)
             for found, ids in ((self.descendants, below), (self.dependents, doomed)):
-                new_ids = [each for each in self._limited(ids) if each not in self.descendants and each not in found]
+                outside = [each for each in self._limited(ids) if each not in self.descendants]
+                new_ids = [each for each in outside if each not in found]
                 found.update(new_ids)
                 pending += new_ids
 

@@ -121,8 +121,9 @@ def _end_throttling(state: State, queue: Queue) -> None:
     """End the pauses of a queue and of its limit keys, and the waits of its throttled jobs."""
     queue.budget = resumed(queue.budget)
     plan_refill(state, queue)
-    for key in queue.ready.keys.paused_keys() if isinstance(queue.ready, FairQueue) else ():
-        update_key(state, queue, key, lambda limiter: limiter.resume(state.now_ms))
+    if isinstance(queue.ready, FairQueue):
+        for key in queue.ready.keys.paused_keys():
+            update_key(state, queue, key, lambda limiter: limiter.resume(state.now_ms))
     _wake_throttled(state, list(queue.demand.throttled))
 
 
@@ -177,8 +178,11 @@ def drop_queue(state: State, operation: DropQueue) -> Accepted | Refusal:
     if listed > constants.SETTLE_JOBS_MAX:
         return Refusal("queue_not_empty", f"the queue {queue.name} keeps too many finished jobs: purge them first")
     rebuild_if_damaged(state, queue)
-    # Oldest first, from level 6 on: the order decides in which order parents in other queues are no longer spared.
-    for job_id in sorted(queue.finished_ids()) if state.rules.redrivable_jobs_keep_parents else queue.finished_ids():
+    finished_ids = queue.finished_ids()
+    if state.rules.redrivable_jobs_keep_parents:
+        # Oldest first: the order decides in which order parents in other queues are no longer spared.
+        finished_ids = sorted(finished_ids)
+    for job_id in finished_ids:
         job = state.jobs[job_id]
         state.uniques.release(job, in_window=state.rules.purge_frees_unique_window)
         delete_job(state, job)

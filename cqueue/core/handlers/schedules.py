@@ -97,12 +97,10 @@ def plan(state: State, operation: Plan) -> Accepted:
     schedules = state.schedules
     for planned in operation.plans:
         schedule = schedules.get(planned.name)
-        if (
-            schedule is not None
-            and not schedule.paused
-            and (schedule.changed_index, schedule.planned_ms) == (planned.changed_index, planned.after_ms)
-            and all(before < after for before, after in pairwise((planned.after_ms, *planned.slots)))
-        ):
+        if schedule is None or schedule.paused:
+            continue
+        continues = (schedule.changed_index, schedule.planned_ms) == (planned.changed_index, planned.after_ms)
+        if continues and all(before < after for before, after in pairwise((planned.after_ms, *planned.slots))):
             occurrences = schedule.slots + planned.slots
             due_ms = schedule.due_ms or occurrences[0]
             schedules.put(replace(schedule, slots=occurrences, due_ms=due_ms, planned_ms=occurrences[-1]))

@@ -87,8 +87,12 @@ def _purge_ready(state: State, ids: list[int], reach: Reach | None) -> list[Outc
 
 def _find_backlog(state: State, ids: list[int]) -> list[Job]:
     """The jobs with these ids, if they are distinct, ready in one queue and without details. Otherwise no jobs."""
-    jobs = [job for job in state.jobs.find(ids) if job is not None and job.status == QUEUED and job.details is None]
-    return jobs if len(jobs) == len(ids) == len(set(ids)) and len({job.queue for job in jobs}) == 1 else []
+    ready = [job for job in state.jobs.stored(ids) if job.status == QUEUED]
+    jobs = [job for job in ready if job.details is None]
+    are_all_distinct = len(jobs) == len(ids) == len(set(ids))
+    if not are_all_distinct or len({job.queue for job in jobs}) != 1:
+        return []
+    return jobs
 
 
 def is_quick_purge(state: State, operation: ops.Operation) -> bool:
@@ -116,7 +120,8 @@ def _redrive_all(state: State, operation: ops.Redrive, reach: Reach | None) -> l
 def reaches_all(state: State, reach: Reach, operation: ops.Conclude) -> bool:
     """Whether the caller may access the queues of all stored jobs of `operation`, by the patterns in `reach`."""
     jobs = state.jobs.find([item.id for item in operation.jobs])
-    return all(reaches(reach, queue) for queue in {job.queue for job in jobs if job is not None})
+    queues = {job.queue for job in jobs if job is not None}
+    return all(reaches(reach, queue) for queue in queues)
 
 
 def _id(item: Any) -> int:
@@ -241,8 +246,10 @@ def _need_own_operations(state: State, jobs: list[Job], items: list[ops.Conclusi
     The next job of an order key is unblocked after each operation. And a job that retention deletes at once is missing
     from its result, unless all jobs of the batch have a lease token and no details, as in every earlier version.
     """
-    others = [job for job, item in zip(jobs, items, strict=True) if job.details is not None or item.lease_token is None]
-    return bool(others) and any(job.order_key or not state.queues[job.queue].finished[0] for job in jobs)
+    for job, item in zip(jobs, items, strict=True):
+        if job.details is not None or item.lease_token is None:
+            return any(each.order_key or not state.queues[each.queue].finished[0] for each in jobs)
+    return False
 
 
 def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], list[bool]]:
@@ -274,7 +281,8 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
 def _has_large_result_under_quota(state: State, items: list[ops.Conclusion], jobs: list[Job | None]) -> bool:
     """Whether one of the results may reach a quota, and so has to be checked by itself."""
     most_bytes = constants.SMALL_RESULT_BYTES_MAX
-    if not [item for item in items if item.result is not None and len(item.result) > most_bytes]:
+    results = [item.result for item in items if item.result is not None]
+    if max(map(len, results), default=0) <= most_bytes:
         return False
     added_bytes = sum([len(item.result or b"") for item in items])
     return not eviction.has_space(state, {job.queue for job in jobs if job is not None}, added_bytes)

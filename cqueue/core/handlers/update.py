@@ -31,7 +31,7 @@ from cqueue.core.lifecycle.transitions import add_delay, change_queue, drop_time
 from cqueue.core.memory.job_memory import is_backing_off, memory_of, reserved
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import BLOCKED, FINISHED, IN_PROGRESS, NEVER, SCHEDULED, ChangeEvent, Job, Options
+from cqueue.core.types.jobs import BLOCKED, FINISHED, IN_PROGRESS, NEVER, SCHEDULED, ChangeEvent, Details, Job, Options
 from cqueue.core.types.operations import Changes, NewJob, Update
 from cqueue.core.types.results import Refusal
 
@@ -126,7 +126,9 @@ def _check_move(state: State, job: Job, name: str) -> Refusal | None:
     refusal = refusal or (eviction.check_redrive(state, job) if job.is_dead_letter else None)
     if refusal is None and holder is not None and holder != job.id:
         return Refusal("unique_key_taken", f"job {holder} of the queue {name} has the unique key of job {job.id}")
-    return refusal or (check_newest(state, job) if job.details and name == job.details.dead_letter_source else None)
+    if refusal is None and job.details and name == job.details.dead_letter_source:
+        return check_newest(state, job)
+    return refusal
 
 
 def check_moved_memory(state: State, job: Job, name: str, share: eviction.Share) -> Refusal | None:
@@ -145,7 +147,8 @@ def check_newest(state: State, job: Job) -> Refusal | None:
 
 
 def _may_grow(job: Job, changes: Changes) -> bool:
-    return len(changes.payload or b"") > len(job.payload) or bool(changes.tags or changes.expires_in_ms)
+    has_longer_payload = len(changes.payload or b"") > len(job.payload)
+    return has_longer_payload or bool(changes.tags or changes.expires_in_ms)
 
 
 def check_growth(state: State, job: Job, changes: Changes) -> Refusal | None:
@@ -225,6 +228,11 @@ def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
         job.with_details().retry_ms = job.due_ms  # for the next debounce
 
 
+def _postpones(state: State, details: Details, run_at_ms: int) -> bool:
+    """Whether a new ready time is a delay that the job stores. For a sleeping job, it only moves the wait."""
+    return run_at_ms > state.now_ms and not details.waits_for and state.rules.updated_delay_is_stored
+
+
 def _set(
     state: State,
     job: Job,
@@ -246,7 +254,7 @@ def _set(
         elif run_at_ms is not None and details.run_at_ms:
             # Never 0 here: the history shows that the job was enqueued with a delay.
             details.run_at_ms = run_at_ms
-        elif run_at_ms and run_at_ms > state.now_ms and not details.waits_for and state.rules.updated_delay_is_stored:
+        elif run_at_ms and _postpones(state, details, run_at_ms):
             details.run_at_ms, details.is_postponed = run_at_ms, True  # so that a redrive keeps the delay
     if expires_in_ms is not None and state.rules.jobs_follow_queue_settings:
         expiry.expire_in(state, job, expires_in_ms)

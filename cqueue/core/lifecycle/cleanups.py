@@ -55,7 +55,19 @@ def new_cleanup(state: State, failed: Job, kind: str, queue: str) -> Job:
     )
     priority = state.queues[queue].settings.priorities.get(kind, constants.PRIORITY_DEFAULT)
     payload, kind = b'{"job_id":%d}' % failed.id, state.type_name(kind)
-    job = Job(state.next_id, kind, BLOCKED, queue, priority, payload, state.now_ms, state.index, 0, 0, details=details)
+    job = Job(
+        id=state.next_id,
+        type=kind,
+        status=BLOCKED,
+        queue=queue,
+        priority=priority,
+        payload=payload,
+        created_ms=state.now_ms,
+        created_index=state.index,
+        max_attempts=0,
+        lease_ms=0,
+        details=details,
+    )
     if state.rules.cleanups_take_place_of_job:
         settings = state.queues[queue].settings
         job.max_attempts = failed.cleanup.max_attempts or max(settings.max_attempts, constants.CLEANUP_ATTEMPTS_DEFAULT)
@@ -75,7 +87,9 @@ def waits_for_children(state: State, job: Job) -> bool:
 
 def continues_undone_job(state: State, job: Job, report: object) -> bool:
     """Whether a consumer's report brings steps or children for a dead letter whose work a clean-up undoes."""
-    continues = (type(report) is Report and report.steps) or (type(report) is Spawning and report.step)
+    has_steps = type(report) is Report and report.steps
+    has_children = type(report) is Spawning and report.step
+    continues = has_steps or has_children
     return bool(continues and job.cleanup.job_id and state.rules.undone_jobs_do_not_continue)
 
 
@@ -102,7 +116,8 @@ def check_move(state: State, job: Job, queue: str, *, force: bool) -> Refusal | 
 
 def _check_not_undone(state: State, job: Job, *, force: bool) -> Refusal | None:
     lineage = state.lineage(job)
-    if not force and (undone := next((each for each in lineage if _is_undone(state, each)), None)):
+    undone = next((each for each in lineage if _is_undone(state, each)), None)
+    if undone and not force:
         why = f"job {undone.id} is a part of work that has failed, and that a clean-up may have undone"
         return Refusal("cleanup_begun", f"{why}: a redrive needs `force`")
     for failed in [each for each in lineage if each.cleanup.job_id]:
@@ -110,9 +125,11 @@ def _check_not_undone(state: State, job: Job, *, force: bool) -> Refusal | None:
         what = f"the clean-up of job {failed.id}, job {failed.cleanup.job_id},"
         if cleanup is not None and cleanup.status == IN_PROGRESS:
             return Refusal("cleanup_begun", f"{what} is running: wait for its end, and then redrive with `force`")
-        if not force and (cleanup is None or cleanup.lease_token):
+        if force:
+            continue
+        if cleanup is None or cleanup.lease_token:
             return Refusal("cleanup_begun", f"{what} may have undone its work: a redrive needs `force`")
-        if not force and failed is not job and cleanup is not None and cleanup.status != BLOCKED:
+        if failed is not job and cleanup.status != BLOCKED:
             return Refusal("cleanup_begun", f"{what} no longer waits for job {job.id}: redrive job {failed.id} instead")
     return None
 
@@ -134,7 +151,8 @@ def mark_undone(state: State, job: Job) -> None:
 
 def drop_action(state: State, job: Job) -> Action:
     """What happens to the children that a job gives up, because it is deleted or starts again from an earlier step."""
-    return "undo" if any(each.cleanup.type or each.cleanup.is_undone for each in state.lineage(job)) else "drop"
+    is_undone = any(each.cleanup.type or each.cleanup.is_undone for each in state.lineage(job))
+    return "undo" if is_undone else "drop"
 
 
 def skipped_children(state: State, job: Job) -> int:

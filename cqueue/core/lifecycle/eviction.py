@@ -187,7 +187,8 @@ def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Shar
         return PARENTS
     others = {quota.family_id for new in children for quota in state.accounts.quotas_of(new.queue)} - {0, root.id}
     unfinished = (state.jobs[job_id] for other in others for job_id in state.children.unfinished_descendants(other))
-    return MARGIN if all(job.details and job.details.waits_for for job in unfinished) else PARENTS
+    do_all_sleep = all(job.details and job.details.waits_for for job in unfinished)
+    return MARGIN if do_all_sleep else PARENTS
 
 
 def check_redrive(state: State, job: Job) -> Refusal | None:
@@ -233,7 +234,9 @@ def trim(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None
 
 def trim_quotas(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:
     """Delete finished jobs until the quotas of these queues are within `share`, if that can be reached."""
-    for queue in sorted(queues) if state.accounts.overfull else ():
+    if not state.accounts.overfull:
+        return
+    for queue in sorted(queues):
         for quota in state.accounts.quotas_of(queue):
             if quota.bytes > quota.max_bytes and kept_bytes(quota, share) <= quota.limit(share.percent):
                 _trim_quota(state, quota, quota.limit(share.percent), share.list_count)
@@ -247,12 +250,13 @@ def _trim_quota(state: State, quota: Quota, most_bytes: int, list_count: int) ->
 def trim_results(state: State) -> None:
     """Before each log entry, delete concluded jobs where results have exceeded a margin or the cluster's limit."""
     accounts = state.accounts
-    for pattern in sorted(accounts.overfull) if accounts.overfull else ():
-        quota = accounts.quotas[pattern]
-        _trim_quota(state, quota, quota.margin_bytes, _CONCLUDED)
-        quota.is_exceeded = quota.bytes > quota.max_bytes
-        if not quota.is_exceeded:
-            accounts.overfull.discard(pattern)
+    if accounts.overfull:
+        for pattern in sorted(accounts.overfull):
+            quota = accounts.quotas[pattern]
+            _trim_quota(state, quota, quota.margin_bytes, _CONCLUDED)
+            quota.is_exceeded = quota.bytes > quota.max_bytes
+            if not quota.is_exceeded:
+                accounts.overfull.discard(pattern)
     if 100 * state.taken_bytes > NEARLY_FULL_PERCENT * state.max_bytes:
         _free_share_of_successes(state)
         if state.taken_bytes > state.max_bytes:
@@ -272,7 +276,8 @@ def _free_share_of_successes(state: State) -> None:
             return False
         return state.taken_bytes - finished_bytes[SUCCESSES] > state.max_bytes - share_bytes
 
-    if finished_bytes[SUCCESSES] and finished_bytes[STOPPED] and state.rules.successes_keep_share and is_over():
+    has_both_kinds = finished_bytes[SUCCESSES] and finished_bytes[STOPPED]
+    if has_both_kinds and state.rules.successes_keep_share and is_over():
         _delete(state, state.queues, STOPPED + 1, is_over, first_list=STOPPED)
 
 
@@ -294,7 +299,8 @@ def _delete(
         if place not in _places(state, name, list_count):
             continue  # The list has changed, and is in `fullest` again under its new size.
         jobs = oldest(state, state.queues[name], -at, constants.SWEEP_JOBS_MAX)
-        parents = state.jobs.find([parent_id for job in jobs if job.parents for parent_id in job.parents.ids])
+        dependencies = [job.parents for job in jobs if job.parents]
+        parents = state.jobs.stored([parent_id for each in dependencies for parent_id in each.ids])
         for job in jobs:
             if not is_over():
                 break
@@ -302,9 +308,10 @@ def _delete(
             delete_job(state, job)
             deleted += 1
         # Parents that are no longer spared have joined the lists of their queues.
-        for changed in {name, *(parent.queue for parent in parents if parent)}:
-            for place in _places(state, changed, list_count) if changed in queues else ():
-                insort(fullest, place)
+        for changed in {name, *(parent.queue for parent in parents)}:
+            if changed in queues:
+                for place in _places(state, changed, list_count):
+                    insort(fullest, place)
 
 
 def _note_deletion(state: State, job: Job, *, is_for_results: bool) -> None:

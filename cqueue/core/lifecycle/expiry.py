@@ -147,7 +147,7 @@ def follow_pauses(state: State, queue: Queue) -> None:
     # A leased job may come back with the wait that it had before.
     may_return = queue.counts[IN_PROGRESS] and state.rules.unbegun_jobs_use_nothing
     oldest_ms = 0 if may_return else queue.ready_times.first or state.now_ms
-    queue.pauses = pauses = [pause for pause in pauses if not pause[1] or pause[1] > oldest_ms]
+    queue.pauses = pauses = [pause for pause in pauses if not 0 < pause[1] <= oldest_ms]
     if len(pauses) > constants.PAUSES_MAX:
         pauses[:2] = [(pauses[0][0], pauses[1][1])]
 

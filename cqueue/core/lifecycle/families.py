@@ -60,8 +60,8 @@ def record_children(state: State, parent: Job, children: list[NewJob]) -> None:
 
 def root_id_of(state: State, parent: Job) -> int:
     """The id of the oldest ancestor that has not ended, or else of the job itself."""
-    ids = [job.id for job in state.lineage(parent) if job.status not in FINISHED and not job.is_dead_letter]
-    return min(ids, default=parent.id)
+    unfinished = [job for job in state.lineage(parent) if job.status not in FINISHED]
+    return min([job.id for job in unfinished if not job.is_dead_letter], default=parent.id)
 
 
 def family_id_of(state: State, job: Job) -> int:
@@ -81,7 +81,13 @@ def _older_ids(state: State, quota: Quota, root_id: int) -> list[int]:
 def _sleeps(state: State, root_id: int) -> bool:
     """Whether all unfinished jobs of a family sleep, which may take days, or wait for the places of those that do."""
     jobs = (state.jobs[job_id] for job_id in chain([root_id], state.children.unfinished_descendants(root_id)))
-    return all((job.details and job.details.waits_for) or (job.status == BLOCKED and job.needs_place) for job in jobs)
+    return all(map(_sleeps_or_needs_place, jobs))
+
+
+def _sleeps_or_needs_place(job: Job) -> bool:
+    if job.details and job.details.waits_for:
+        return True
+    return job.status == BLOCKED and job.needs_place
 
 
 def _is_stuck(family: Family, lacked_bytes: int, now_ms: int) -> bool:

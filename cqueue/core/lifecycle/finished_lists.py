@@ -126,17 +126,16 @@ def rebuild_if_damaged(state: State, queue: Queue) -> None:
     """Rebuild the lists of a queue if they miscount, or have a job twice or one that must not be deleted."""
     ids = queue.finished_ids()
     are_counted = len(ids) == len(set(ids)) == sum(map(len, queue.retention_lists))
-    is_intact = are_counted and all(job is not None and is_listed(state, job) for job in state.jobs.find(ids))
-    if not is_intact:
+    are_listed = (job is not None and is_listed(state, job) for job in state.jobs.find(ids))
+    if not are_counted or not all(are_listed):
         rebuild(state, queue)
 
 
 def rank_again(state: State, queue: Queue) -> None:
     """After a change of the feature level, move each finished job to the retention list that the new rules give it."""
     for rank, retention_list in zip(COUNTED, queue.finished, strict=True):
-        others = [
-            job for job in state.jobs.find(list(retention_list)) if job and job.details and _rank_of(state, job) != rank
-        ]
+        with_details = [job for job in state.jobs.stored(list(retention_list)) if job.details]
+        others = [job for job in with_details if _rank_of(state, job) != rank]
         for job in others:
             retention_list.discard(job.id)
             queue.account.grow_finished(rank, -memory_of([job]))

@@ -228,7 +228,8 @@ def expire_by_old_rules(state: State, job: Job, wait_ms: int, run_at_ms: int | N
 def expire_when_due(state: State, job: Job, run_at_ms: int) -> None:
     """At feature level 4, restart an expiry that a job has from its queue at the new due time `run_at_ms`, unless 0."""
     wait_ms = state.queues[job.queue].settings.expires_in_ms
-    if run_at_ms and wait_ms and wait_ms == wait_max_ms(job) and _expiry_starts_when_due(state.rules):
+    is_from_queue = wait_ms and wait_ms == wait_max_ms(job)
+    if run_at_ms and is_from_queue and _expiry_starts_when_due(state.rules):
         expire_by_old_rules(state, job, wait_ms, run_at_ms)
 
 
@@ -249,11 +250,10 @@ def _expiry_starts_when_due(rules: Rules) -> bool:
 
 def own_of(job: Job, settings: QueueSettings) -> Own:
     """The values of a job that differ from the settings of its queue."""
-    return Own(
-        0 if job.lease_ms == settings.lease_ms else job.lease_ms,
-        0 if job.max_attempts == settings.max_attempts else job.max_attempts,
-        None if wait_max_ms(job) == settings.expires_in_ms else wait_max_ms(job),
-    )
+    lease_ms = 0 if job.lease_ms == settings.lease_ms else job.lease_ms
+    max_attempts = 0 if job.max_attempts == settings.max_attempts else job.max_attempts
+    expires_in_ms = None if wait_max_ms(job) == settings.expires_in_ms else wait_max_ms(job)
+    return Own(lease_ms, max_attempts, expires_in_ms)
 
 
 def change_rules(state: State, level: int) -> None:

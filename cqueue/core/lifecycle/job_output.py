@@ -32,7 +32,8 @@ def write(state: State, job: Job, report: Report) -> None:
         if not output.is_full:
             most = constants.OUTPUT_BYTES_MAX if _has_capacity(state, job, report) else len(output.lines)
             output.write(report.output, most, state.now_ms)
-    if failed := {error.name for error in report.step_errors or () if error.value is not None}:
+    errors = report.step_errors or ()
+    if failed := {error.name for error in errors if error.value is not None}:
         output.keep(lambda step: step not in failed, state.now_ms)
     _book(state, job, output)
     eviction.trim_quotas(state, [job.queue], eviction.FULL)
@@ -53,7 +54,8 @@ def begin_lease(state: State, job: Job) -> None:
     if job.is_dead_letter:
         return
     output, receives = state.outputs[job.id], job.receives + 1
-    stored = {name for name, step in steps_of(job).items() if step.attempt and not step.is_error}
+    results = {name: step for name, step in steps_of(job).items() if not step.is_error}
+    stored = {name for name, step in results.items() if step.attempt}
     kept = stored | {""} if receives == output.receives else stored
     output.keep(kept.__contains__, state.now_ms)
     output.written, output.number, output.receives = 0, 0, receives

@@ -16,12 +16,16 @@ from cqueue.core.types.jobs import Step
 
 def unread_messages(steps: StoredSteps) -> dict[str, Step]:
     """The messages that no handler has got, in the order of their arrival."""
-    return {name: step for name, step in steps.items() if step.message_id and not step.is_read}
+    return {name: step for name, step in steps.items() if _is_unread(step)}
 
 
 def without_unread(steps: StoredSteps) -> dict[str, Step]:
     """All steps except the unread messages."""
-    return {name: step for name, step in steps.items() if not step.message_id or step.is_read}
+    return {name: step for name, step in steps.items() if not _is_unread(step)}
+
+
+def _is_unread(step: Step) -> bool:
+    return bool(step.message_id) and not step.is_read
 
 
 def sent_name(stored_name: str) -> str:

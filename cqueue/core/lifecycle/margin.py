@@ -199,7 +199,7 @@ def record(state: State, job: Job, item: Spawning, loan: Size | None, new_ids: l
     is_crowded = not Size(state.max_jobs // 2, state.max_bytes // 2).fits(_free(state, SPARED_FAILURES))
     if loan is None and not is_crowded:
         return
-    added = [each for each in state.jobs.find(new_ids) if each is not None and each.status not in FINISHED]
+    added = [each for each in state.jobs.stored(new_ids) if each.status not in FINISHED]
     if not added:
         return
     family_id = family_id_of(state, job)
@@ -253,7 +253,12 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
     steps_ppm = _steps_ppm(state, job, free)
     if steps_ppm and (is_oversized or _do_all_families_wait(state, job)):
         steps_ppm = 0  # Only the backlog can free capacity for this job, and so must not be held back.
-    state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight, steps_ppm))
+    state.add_waiter(
+        job,
+        Waiter(
+            type=job.type, lease_token=job.lease_token, growth=growth, rank=rank, weight=weight, steps_ppm=steps_ppm
+        ),
+    )
     _return_to_own_place(state, job)
     limit = f"--max-jobs of {state.max_jobs}" if growth.jobs > free.jobs else f"--max-bytes of {state.max_bytes}"
     return Refusal("queue_full", f"the cluster has reached its {limit}, and the margin for work that has begun {why}")

@@ -72,13 +72,13 @@ def queues_with_jobs(queues: list[Queue], limit: LimitId, waiter: Waiter) -> lis
     (name, key), operation = limit, waiter[0].as_dequeue()
     queues = [queue for queue in queues if name in {"", queue.name}]
     if not key:
-        return [queue for queue in queues if has_own_limit(queue) and count_wanted(queue, operation, 1)]
+        return [queue for queue in filter(has_own_limit, queues) if count_wanted(queue, operation, 1)]
     key = key if name else shared_key(key, waiter[1])
+    with_key = [queue for queue in queues if queue.limiter_of(key)]
     return [
         queue
-        for queue in queues
-        if queue.limiter_of(key)
-        and queue.as_fair().has_limited(key, types_of(queue, operation), search_of(queue, operation))
+        for queue in with_key
+        if queue.as_fair().has_limited(key, types_of(queue, operation), search_of(queue, operation))
     ]
 
 
@@ -89,11 +89,12 @@ def has_own_limit(queue: Queue) -> bool:
 
 def full_queue(state: State, queues: list[Queue], limit: LimitId, selector: Selector) -> str:
     """The name of the first queue, if the own limits of all `queues` keep the consumer from a permit at `limit`."""
+    if not limit[1]:
+        return ""
     for queue in queues:
         waitlist = state.waitlists.by_limit.get((queue.name, ""))
         has_capacity = not queue.is_limited or queue.available(state.now_ms) > 0
-        if not limit[1] or (
-            has_capacity and (waitlist is None or not waitlist.units or (selector, 1) in waitlist.called)
-        ):
+        is_its_turn = waitlist is None or not waitlist.units or (selector, 1) in waitlist.called
+        if has_capacity and is_its_turn:
             return ""
     return min([queue.name for queue in queues], default="")

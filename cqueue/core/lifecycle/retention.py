@@ -77,7 +77,8 @@ def delete_surplus(state: State) -> None:
             deleted = min(count, left)
             left -= deleted
             # Only successes go in one batch: the deletion of a redrivable job may list its dependencies.
-            for batch in (deleted,) if rank == SUCCESSES else [1] * deleted:
+            batches = [deleted] if rank == SUCCESSES else [1] * deleted
+            for batch in batches:
                 _delete_first(state, queue, rank, batch)
 
 
@@ -146,14 +147,22 @@ def check(state: State, queue: Queue) -> None:
     too_old_ms = state.now_ms - queue.settings.retention_ms
     for _ in range(constants.SWEEP_JOBS_MAX):
         firsts, surplus = oldest_of_each(state, queue), _surplus_of(state, queue)
-        over = [job for rank, job in firsts.items() if rank in surplus or job.finished_ms <= too_old_ms]
-        if not over:
+        job = _first_beyond_retention(firsts, surplus, too_old_ms)
+        if job is None:
             break
-        if over[0].finished_ms > too_old_ms:
-            state.note_early_deletion(over[:1], "retention_jobs")
-        delete_job(state, over[0])
+        if job.finished_ms > too_old_ms:
+            state.note_early_deletion([job], "retention_jobs")
+        delete_job(state, job)
     if queue.name in state.queues:
         plan_check(state, queue)
+
+
+def _first_beyond_retention(firsts: dict[int, Job], surplus: dict[int, int], too_old_ms: int) -> Job | None:
+    """Of the oldest jobs of the retention lists, the first that is too old, or whose list has too many."""
+    for rank, job in firsts.items():
+        if rank in surplus or job.finished_ms <= too_old_ms:
+            return job
+    return None
 
 
 def keep_parents(state: State, parents: Parents, *, was_redrivable: bool = False) -> None:
@@ -181,7 +190,8 @@ def _stop_sparing(state: State, parents: Parents) -> None:
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
         is_last = state.rules.redrivable_jobs_keep_parents and state.dependencies.redrivable(parent_id) == 1
-        if parent is None or not is_last or not is_listed(state, parent) or _is_ending(state, parent):
+        is_spared = parent is not None and is_last and is_listed(state, parent)
+        if parent is None or not is_spared or _is_ending(state, parent):
             state.dependencies.count(parent_id, 0, -1)
             continue
         exempt(state, parent)

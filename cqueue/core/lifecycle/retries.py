@@ -56,7 +56,9 @@ def bring_forward(state: State, job: Job) -> None:
     """Give an early attempt to a job that stands for new work, or to the job that has its order key."""
     is_on_waitlist = bool(job.order_key) and job.status == BLOCKED
     first = state.jobs.get(state.order_keys.first(job)) if is_on_waitlist else job
-    if first is None or first.queue != job.queue or not gives_way(first) or not first.counted_attempts:
+    if first is None or first.queue != job.queue:
+        return
+    if not gives_way(first) or not first.counted_attempts:
         return
     due_ms = max(first.started_ms + constants.EARLY_GAP_MS, state.now_ms)
     if due_ms >= first.due_ms:

@@ -35,29 +35,38 @@ def with_answers_read(steps: StoredSteps, read: Iterable[tuple[str, str]]) -> di
     """The steps after a program has read these answers, each after another step. An awaited answer keeps its place."""
     new = dict(steps)
     for name, earlier in read:
-        if name in new and new[name].is_answer and not (new[name].was_awaited or new[name].wait_number):
-            has_place = bool(new[name].message_id and new[name].wait)
-            moves = earlier in new and earlier != name and not has_place
-            follows = (new[earlier].follows or earlier) if moves else ""
-            new[name] = replace(new[name], follows=follows, is_read=True)
+        step = new.get(name)
+        if step is None or not step.is_answer:
+            continue
+        if step.was_awaited or step.wait_number:
+            continue
+        has_place = bool(step.message_id and step.wait)
+        moves = earlier in new and earlier != name and not has_place
+        follows = (new[earlier].follows or earlier) if moves else ""
+        new[name] = replace(step, follows=follows, is_read=True)
     return new
 
 
 def steps_from(steps: StoredSteps, first: str) -> list[str]:
     """The names of the step `first` and of all later steps."""
     # A step that had failed before it got its result begins with that error.
-    starts = {first, *(name for name in steps if steps[name].is_error and name == errors_name(first))}
+    starts = {first}
+    errors = steps.get(errors_name(first))
+    if errors is not None and errors.is_error:
+        starts.add(errors_name(first))
     return list(dropwhile(lambda name: name not in starts, _in_order(steps)))
 
 
 def answers_after(steps: StoredSteps, first: str) -> tuple[str, ...]:
     """The names of the answers that a rewind to the step `first` can keep."""
-    return tuple([name for name in steps_from(steps, first) if name != first and steps[name].is_answer])
+    later = [name for name in steps_from(steps, first) if name != first]
+    return tuple([name for name in later if steps[name].is_answer])
 
 
 def repeated_steps(steps: StoredSteps, first: str) -> tuple[str, ...]:
     """The names of the steps that have run, and that run again after a rewind to the step `first`."""
-    return tuple([name for name in steps_from(steps, first) if steps[name].attempt and not _RECORD.search(name)])
+    have_run = [name for name in steps_from(steps, first) if steps[name].attempt]
+    return tuple([name for name in have_run if not _RECORD.search(name)])
 
 
 def failed_steps(steps: StoredSteps) -> tuple[str, ...]:
@@ -96,9 +105,8 @@ def _kept_answers(steps: StoredSteps, forgotten: set[str]) -> dict[str, tuple[st
             follows = name
         elif follows:
             kept[name] = name, replace(step, follows=follows, is_read=False)
-            if not step.wait_number and any(
-                len(wait) > 1 or len(reopened[each]) > 1 for each in reopened.keys() & wait
-            ):
+            has_other_names = any(len(wait) > 1 or len(reopened[each]) > 1 for each in reopened.keys() & wait)
+            if has_other_names and not step.wait_number:
                 free = (numbered(awaited + step_parts.KEPT, number) for number in count(1))
                 aside, is_reopened = next(each for each in free if each not in used_names), True
                 used_names.add(aside)
@@ -112,7 +120,8 @@ def _kept_answers(steps: StoredSteps, forgotten: set[str]) -> dict[str, tuple[st
 def _next_wait_number(steps: StoredSteps, wait: tuple[str, ...]) -> int:
     """The number of the next wait for exactly these names, from 1. A timeout is stored under each of the names."""
     outcomes = [(name, steps[each]) for name in wait for each in outcomes_of(steps, name)]
-    return 1 + sum([step.wait in {(), wait} and (step.is_answer or name == wait[0]) for name, step in outcomes])
+    of_wait = [(name, step) for name, step in outcomes if step.wait in {(), wait}]
+    return 1 + sum([step.is_answer or name == wait[0] for name, step in of_wait])
 
 
 def with_kept_answer(steps: StoredSteps, wait: tuple[str, ...]) -> dict[str, Step] | None:

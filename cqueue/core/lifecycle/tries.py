@@ -34,8 +34,17 @@ def fail_attempt(state: State, job: Job, reported_ms: int | None) -> None:
     if job.details is None:  # In an outage, most failures are the first one of a plain job.
         run_ms = run_ms_of(job, state.now_ms, reported_ms)
         job.details = details = Details()
-        # The fields are not named, because keywords are much slower.
-        details.tries = Tries(run_ms, job.lease_token, False, True, True, 1, state.now_ms, "", by_status)
+        details.tries = Tries(
+            run_ms=run_ms,
+            lease_token=job.lease_token,
+            is_partial=False,
+            has_failed=True,
+            is_failing=True,
+            failures=1,
+            since_ms=state.now_ms,
+            step="",
+            by_status=by_status,
+        )
         return
     tries = tries_of(job)
     if not job.cancel_requested:
@@ -82,7 +91,8 @@ def note_open_steps(state: State, job: Job, report: Report) -> None:
 def _opened_by(state: State, job: Job, report: Report) -> dict[str, OpenStep]:
     """The running and the failed steps in a report. The report that a step runs may arrive after the step's result."""
     times = dict(report.step_times)
-    ending = [error.name for error in report.step_errors or () if _fails_attempt(error, report)]
+    errors = report.step_errors or ()
+    ending = [error.name for error in errors if _fails_attempt(error, report)]
     failed = {name: times[name] for name in ending if name in times}
     return {
         name: OpenStep(name, job.lease_token, max(state.now_ms - run_ms, job.started_ms), failed.get(name))

@@ -60,9 +60,11 @@ class _Usage(NamedTuple):
         most, in_use, bucket, budget = self
         if in_use + reserved and 0 < most < in_use + reserved + weight:
             return NEVER_MS
-        is_beyond_burst = bucket is not None and reserved + weight > bucket.burst
-        if reserved and (is_beyond_burst or (budget and budget.rate_milli and not had_permit)):
-            return NEVER_MS
+        if reserved:
+            is_beyond_burst = bucket is not None and reserved + weight > bucket.burst
+            waits_for_cost = budget and budget.rate_milli and not had_permit
+            if is_beyond_burst or waits_for_cost:
+                return NEVER_MS
         return max(bucket.has_ms(reserved + weight) if bucket else 0, budget.opens_ms if budget else 0)
 
 
@@ -208,7 +210,8 @@ def _announce(state: State, limit: LimitId, waiter: Waiter) -> None:
     """After a waiter has moved, show or hide its jobs, and let the nodes check their waiting dequeues."""
     (name, key), (selector, weight) = limit, waiter
     state.waitlists.changed.add(limit)
-    for each in (name,) if name else selector.queues:
+    names = (name,) if name else selector.queues
+    for each in names:
         state.ready_now.add((each, None))
         if not name and (queue := state.queues.get(each)) and queue.limiter_of(shared_key(key, weight)):
             show_or_hide(state, queue, key, weight)
@@ -225,7 +228,8 @@ def begin(state: State, operation: Dequeue, queues: list[Queue]) -> Visit | None
     if state.waitlists.changed:
         advance_waitlists(state)
     for queue in queues:
-        if queue.is_limited or queue.denied or (type(queue.ready) is FairQueue and len(queue.ready.keys.limiters)):
+        has_limit_keys = type(queue.ready) is FairQueue and len(queue.ready.keys.limiters)
+        if has_limit_keys or queue.is_limited or queue.denied:
             return Visit(state, operation, queues) if state.rules.limits_give_permits else None
     has_permit = state.waitlists.calls and Selector.of(operation) in state.waitlists.calls
     return Visit(state, operation, queues) if has_permit else None
@@ -293,7 +297,9 @@ class Visit:
     def usable_queues(self) -> list[Queue]:
         """The queues from which the dequeue may take jobs: all, unless the consumer stands by."""
         missed = self._stands_by()
-        return [queue for queue in self._queues if missed is None or missed.full_queue not in {"", queue.name}]
+        if missed is None:
+            return list(self._queues)
+        return [queue for queue in self._queues if missed.full_queue not in {"", queue.name}]
 
     def queue_of_second_permit(self) -> Queue | None:
         """The queue with the job for which the consumer has its second permit now, if any."""
@@ -373,10 +379,11 @@ class Visit:
         """Add the other consumers to the waitlists of the `taken` jobs' limits, and record if this one was denied."""
         self._end_skipping(queue)
         wants_more = wants_more and self._passed_over.isdisjoint(self._had_permit)
-        for other in [each for each in queue.denied if taken and each != self._selector]:
-            self._add_to_waitlists(queue, other, taken)
-        if taken and wants_more and any(not name for name, _ in self._had_permit):
-            self._add_to_waitlists(queue, self._selector, taken)  # the waitlist of a shared limit may hide its next job
+        if taken:
+            for other in [each for each in queue.denied if each != self._selector]:
+                self._add_to_waitlists(queue, other, taken)
+            if wants_more and any(not name for name, _ in self._had_permit):
+                self._add_to_waitlists(queue, self._selector, taken)  # a shared limit's waitlist may hide its next job
         if not wants_more:
             _forget(self._state, queue, self._selector)
         elif self._is_unrecorded(queue):

@@ -170,7 +170,8 @@ class Accounts:
             self._sort_lists(queue)
         if queues is self._queues:
             return self._lists[bisect_left(self._lists, (1 - list_count,)) :]
-        return [key for key in self._lists if key[2] in queues and -key[0] < list_count]
+        of_queues = [key for key in self._lists if key[2] in queues]
+        return [key for key in of_queues if -key[0] < list_count]
 
     def _sort_lists(self, queue: str) -> None:
         self._usage.unsorted.discard(queue)

@@ -114,7 +114,9 @@ def _reserved_for_history(changes: tuple[Change, ...]) -> int:
     if not changes:
         return left
     left -= (len(changes) + 1) * CHANGE_BYTES
-    for change in changes if left > 0 else ():
+    if left <= 0:
+        return 0
+    for change in changes:
         if change.error:
             left -= min(len(change.error), constants.SHORT_ERROR_CHARS_MAX)
     return max(left, 0)
@@ -150,7 +152,9 @@ def _footprint(jobs: Sequence[Job]) -> tuple[int, int, int, int]:
         if (details := job.details) is None:
             continue
         times, order = (1 if details.run_at_ms > 0 else 0) + (1 if details.expires_ms > 0 else 0), details.order
-        if times or order is not None or details.unique is not None or details.tags or details.attributes:
+        has_keys = order is not None or details.unique is not None
+        has_labels = details.tags or details.attributes
+        if times or has_keys or has_labels:
             beyond += _options_bytes(details, times, "" if order is None else order.key)
         if details.changes:
             beyond += len(details.changes) * CHANGE_BYTES
@@ -159,12 +163,14 @@ def _footprint(jobs: Sequence[Job]) -> tuple[int, int, int, int]:
         if details.log is not None:
             beyond += len(details.log.lines) * LOG_LINE_BYTES
             later += sum([wide_bytes(line.text) for line in details.log.lines])
-        if details.steps or details.waits:
-            names = [*(details.steps or ()), *(name for wait in details.waits for name in wait.names)]
+        if has_steps := details.steps or details.waits:
+            names = [name for wait in details.waits for name in wait.names]
+            names += details.steps or ()
             beyond += sum([STEP_BYTES + wide_bytes(name) for name in names])
         if details.cleanup is not None:
             beyond += _cleanup_bytes(details.cleanup, details.attributes)
-        if not job.finished_index and (details.changes or details.steps or details.waits or details.cleanup):
+        has_own_reserve = has_steps or details.changes or details.cleanup
+        if has_own_reserve and not job.finished_index:
             reserved_bytes += reserved(job) - RESERVED_FOR_NEW_BYTES
     return beyond, later, histories, reserved_bytes
 
@@ -223,7 +229,8 @@ def _needed_for(options: Options) -> int:
 
 def reserved_for(news: list[NewJob]) -> int:
     """What quotas reserve for new jobs and their clean-ups; see `reserved`."""
-    cleanups = [new for new in news if new.options is not None and new.options.on_failure]
+    options = [new.options for new in news if new.options is not None]
+    cleanups = [each for each in options if each.on_failure]
     return (len(news) + len(cleanups)) * RESERVED_FOR_NEW_BYTES
 
 
@@ -295,7 +302,8 @@ def carried(job: Job) -> int:
 
 def wait_chars(details: Details) -> int:
     """The length of the names with which a job's answers and timeouts record their waits."""
-    return sum([step.wait_chars for step in (details.steps or {}).values() if not step.attempt])
+    steps = (details.steps or {}).values()
+    return sum([step.wait_chars for step in steps if not step.attempt])
 
 
 def carried_by_ready(jobs: list[Job]) -> list[int]:
@@ -366,7 +374,8 @@ def _least_important(changes: tuple[Change, ...]) -> int:
 
 def unrecorded_lease(job: Job) -> tuple[Change, ...]:
     """The history entry for the current lease of a job, unless its history already has that entry."""
-    for change in job.details.changes[::-1] if job.details is not None else ():
+    changes = () if job.details is None else job.details.changes
+    for change in reversed(changes):
         if change.event == "hand_out":
             if change.lease_token == job.lease_token:
                 return ()
@@ -401,13 +410,15 @@ def errors_of(details: Details) -> list[Change]:
 def shorten_errors(job: Job) -> int:
     """Keep only the end of the errors in a job's history. Returns by how much `size` grows, which is never positive."""
     details, chars_max = job.details, constants.OLD_ERROR_CHARS_MAX
-    if details is None or not any(len(change.error or "") > chars_max for change in details.changes):
+    if details is None:
         return 0
-    before = details.changes
-    details.changes = tuple([replace(each, error=each.error and tail(each.error, chars_max)) for each in before])
-    return sum([len(change.error or "") for change in details.changes]) - sum(
-        [len(each.error or "") for each in before]
+    before = [len(change.error or "") for change in details.changes]
+    if max(before, default=0) <= chars_max:
+        return 0
+    details.changes = tuple(
+        [replace(each, error=each.error and tail(each.error, chars_max)) for each in details.changes]
     )
+    return sum([len(change.error or "") for change in details.changes]) - sum(before)
 
 
 def tail(text: str, chars_max: int) -> str:

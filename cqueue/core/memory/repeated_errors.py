@@ -26,7 +26,8 @@ def shorten_if_repeated(details: Details, whole: str) -> int:
     whole: the text of the last error before its start was cut off, because the main line may be there.
     """
     changes = details.changes
-    texts = {at: change.error for at, change in enumerate(changes) if change.error and is_error(change)}
+    with_text = {at: change.error for at, change in enumerate(changes) if change.error}
+    texts = {at: text for at, text in with_text.items() if is_error(changes[at])}
     at, error = texts.popitem()
     short = _main_line(whole)
     if len(short) >= len(error) or not _is_among(error, list(texts.values())):
@@ -37,7 +38,10 @@ def shorten_if_repeated(details: Details, whole: str) -> int:
 
 def last_error(details: Details) -> str:
     """The newest error text in a job's history, or "" if there is none."""
-    return next((change.error for change in reversed(details.changes) if change.error and is_error(change)), "")
+    for change in reversed(details.changes):
+        if change.error and is_error(change):
+            return change.error
+    return ""
 
 
 def _main_line(error: str) -> str:

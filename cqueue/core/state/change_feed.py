@@ -87,14 +87,15 @@ class ChangeFilter(Struct, array_like=True, frozen=True):
 
     def has(self, changed: Changed) -> bool:
         """Whether this change matches. Celery's results match only a filter that names their queue or their job."""
-        return (
-            (self.queue is None or changed.queue == self.queue)
-            and (self.queue is not None or self.id is not None or not changed.queue.endswith(RESULTS))
-            and (not self.types or changed.type in self.types)
-            and (not self.statuses or changed.status in self.statuses)
-            and (self.id is None or changed.id == self.id)
-            and reaches(self.reach, changed.queue)
-        )
+        if self.queue is not None and changed.queue != self.queue:
+            return False
+        if self.queue is None and self.id is None and changed.queue.endswith(RESULTS):
+            return False
+        if self.types and changed.type not in self.types:
+            return False
+        if self.statuses and changed.status not in self.statuses:
+            return False
+        return self.id in {None, changed.id} and reaches(self.reach, changed.queue)
 
 
 class Followed(Struct, array_like=True, frozen=True):
@@ -196,5 +197,16 @@ class Feed:
             for position, row in enumerate(_decode_rows(rows)[skipped:], first + skipped):
                 job_id, queue, kind, status, attempt, token, consumer = astuple(row)
                 yield Changed(
-                    index, position, event, job_id, queue, kind, status, at_ms, attempt, token, consumer, error
+                    index=index,
+                    position=position,
+                    event=event,
+                    id=job_id,
+                    queue=queue,
+                    type=kind,
+                    status=status,
+                    at_ms=at_ms,
+                    attempt=attempt,
+                    lease_token=token,
+                    consumer=consumer,
+                    error=error,
                 )

@@ -67,7 +67,9 @@ def open_groups(job: Job) -> dict[str, Ranges]:
 
 def has_passed_failures(job: Job) -> bool:
     """Whether the job has gone on in spite of failed children."""
-    steps = (job.details and job.details.has_step_errors and job.details.steps) or {}
+    if job.details is None or not job.details.has_step_errors:
+        return False
+    steps = job.details.steps or {}
     gathered = [steps.get(gathered_name(name)) for name, step in steps.items() if step.kind == "children"]
     return any(step is not None and step.is_error for step in gathered)
 

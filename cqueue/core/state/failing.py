@@ -104,7 +104,8 @@ def running_steps(job: Job) -> list[OpenStep]:
     """The steps that the consumer of a leased job has reported as running."""
     if job.status != IN_PROGRESS:
         return []
-    return [step for step in tries_of(job).open_steps if step.lease_token == job.lease_token and step.run_ms is None]
+    of_lease = [step for step in tries_of(job).open_steps if step.lease_token == job.lease_token]
+    return [step for step in of_lease if step.run_ms is None]
 
 
 def failed_steps(job: Job) -> list[OpenStep]:
@@ -115,8 +116,11 @@ def failed_steps(job: Job) -> list[OpenStep]:
     if not has_died(job) and not is_failing(job):
         return []
     last = _last_error(job.with_details())
-    of_attempt = [step for step in steps if last is not None and step.lease_token == last.lease_token]
-    return [step for step in of_attempt if step.run_ms is not None] or of_attempt
+    if last is None:
+        return []
+    of_attempt = [step for step in steps if step.lease_token == last.lease_token]
+    failed = [step for step in of_attempt if step.run_ms is not None]
+    return failed or of_attempt
 
 
 def total_run_ms(job: Job) -> int:

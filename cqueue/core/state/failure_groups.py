@@ -112,7 +112,9 @@ class Failures:
     def _mark_recent(self, failure: Failure, job: Job, now_ms: int, rules: Rules) -> None:
         """Put a group back as the most recent one, and drop another group if there are too many."""
         failure.last_ms = now_ms
-        others = [job_id for job_id in failure.jobs if job_id != job.id] if job.id in failure.jobs else failure.jobs
+        others = failure.jobs
+        if job.id in others:
+            others = tuple([job_id for job_id in others if job_id != job.id])
         failure.jobs = (job.id, *others)[:JOBS_KEPT]
         self._put(failure)
         if len(self._by_id) > constants.FAILURES_MAX:

@@ -73,6 +73,12 @@ def estimate_wanted(queue: Queue, operation: Dequeue, look_max: int) -> int:
     return look_max
 
 
+def _count_of_types(by_type: dict[str, int], types: tuple[str, ...] | None) -> int:
+    if types is None:
+        return sum(by_type.values())
+    return sum([jobs for kind, jobs in by_type.items() if kind in types])
+
+
 def count_of_paused_keys(queue: Queue, operation: Dequeue, look_max: int) -> int:
     """How many of the jobs that `estimate_wanted` counts have a paused limit key. A search may find too few."""
     paused = [limiter for limiter in queue.overridden() if limiter.override.paused]
@@ -80,11 +86,12 @@ def count_of_paused_keys(queue: Queue, operation: Dequeue, look_max: int) -> int
         return 0
     types, search = types_of(queue, operation), search_of(queue, operation)
     if search is None:
-        return sum([jobs for each in paused for kind, jobs in each.ready.items() if types is None or kind in types])
+        return sum([_count_of_types(each.ready, types) for each in paused])
     if not all(each.is_complete_after(search, 0) for each in _searches(queue)):
         return 0
     rows = (row for alike in queue.as_fair().found_by(search) for row in alike.rows.values())
-    return sum([len(row) for row in islice(rows, look_max) if row.limiter and row.limiter.override.paused])
+    limited = [(row, row.limiter) for row in islice(rows, look_max) if row.limiter]
+    return sum([len(row) for row, limiter in limited if limiter.override.paused])
 
 
 def is_prepared(queue: Queue, operation: Dequeue) -> bool:

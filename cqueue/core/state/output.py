@@ -79,7 +79,8 @@ class Output(Struct, array_like=True):
     def keep(self, keeps_step: Callable[[str], bool], now_ms: int, start: int = 0) -> None:
         """From the offset `start` on, keep only the lines of the steps for which `keeps_step` is true."""
         new, old = self._between(start, self.written), self._between(self.written, len(self.lines))
-        kept_new, kept_old = ([part for part in parts if keeps_step(part.step)] for parts in (new, old))
+        kept_new = [part for part in new if keeps_step(part.step)]
+        kept_old = [part for part in old if keeps_step(part.step)]
         if len(kept_new + kept_old) < len(new + old):
             self._replace(start, kept_new, kept_old, len(self.lines), now_ms)
 

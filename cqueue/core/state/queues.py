@@ -266,7 +266,8 @@ class Queue:
 
     def overridden(self) -> list[KeyLimiter]:
         """The limiters of the limit keys that have an override and ready jobs."""
-        return [each for each in map(self.limiter_of, self.settings.key_overrides) if each is not None and each.waiting]
+        limiters = filter(None, map(self.limiter_of, self.settings.key_overrides))
+        return [each for each in limiters if each.waiting]
 
     def advance_minutes(self, minutes: int) -> None:
         """Advance the window of `recent` event counts after `minutes` of log time have passed."""
@@ -313,22 +314,22 @@ class Queue:
     def dump(self) -> QueueRecord:
         """The queue for a snapshot."""
         return QueueRecord(
-            self.name,
-            self.settings,
-            self.totals,
-            self._totals_before,
-            self._totals_before_that,
-            self.retention_due_ms,
-            self.finished_ids(),
-            content_of(self.bucket),
-            self.ready.keys.dump() if isinstance(self.ready, FairQueue) else None,
-            self.push,
-            self.pauses,
-            [(switch, ids.start, ids.stop) for switch, ids in sorted(self.unreached.items())],
-            self.expired_ms,
-            self.budget,
-            self.unreached_keys,
-            self.denied,
+            name=self.name,
+            settings=self.settings,
+            totals=self.totals,
+            totals_before=self._totals_before,
+            totals_before_that=self._totals_before_that,
+            retention_due_ms=self.retention_due_ms,
+            finished=self.finished_ids(),
+            bucket=content_of(self.bucket),
+            turns=self.ready.keys.dump() if isinstance(self.ready, FairQueue) else None,
+            push=self.push,
+            pauses=self.pauses,
+            unreached=[(switch, ids.start, ids.stop) for switch, ids in sorted(self.unreached.items())],
+            expired_ms=self.expired_ms,
+            budget=self.budget,
+            unreached_keys=self.unreached_keys,
+            denied=self.denied,
         )
 
     @classmethod

@@ -267,8 +267,9 @@ class State:
 
     def work_queues(self) -> dict[str, Queue]:
         """The queues whose waiting jobs are a backlog: all but the transient queues."""
-        has_all = not self.rules.transient_jobs_are_no_work
-        return {name: queue for name, queue in self.queues.items() if has_all or not name.endswith(TRANSIENT)}
+        if not self.rules.transient_jobs_are_no_work:
+            return dict(self.queues)
+        return {name: queue for name, queue in self.queues.items() if not name.endswith(TRANSIENT)}
 
     def is_paused(self, queue: Queue) -> bool:
         """Whether a queue delivers nothing, because of its own pause or the pause after a restore."""
@@ -335,8 +336,9 @@ class State:
 
         An entry that worked on an erasure always needs a next one: a log keeps its newest entry, which may have data.
         """
-        has_erased = 0 < self.erased_index == self.index
-        return bool(self.dependencies.ended or self.switching or self.children.sweeps or has_erased)
+        if 0 < self.erased_index == self.index:
+            return True
+        return bool(self.dependencies.ended or self.switching or self.children.sweeps)
 
     @property
     def timers(self) -> tuple[TimerWheel[Any], ...]:

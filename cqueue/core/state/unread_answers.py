@@ -21,8 +21,10 @@ def unread_answers(job: Job) -> list[str]:
     """The names of the answers that a finished job has got in time, but never read."""
     if job.status not in FINISHED or job.details is None or not job.details.steps:
         return []
-    names = [name for name, step in job.details.steps.items() if step.kind == "answer" and _is_unread(job, step)]
-    return [name for name in names if name != CELERY_REVOKE or CELERY_TAG not in job.tags]
+    answers = {name: step for name, step in job.details.steps.items() if step.kind == "answer"}
+    if CELERY_TAG in job.tags:
+        answers.pop(CELERY_REVOKE, None)
+    return [name for name, step in answers.items() if _is_unread(job, step)]
 
 
 def _is_unread(job: Job, answer: Step) -> bool:

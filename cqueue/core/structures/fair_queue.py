@@ -82,9 +82,12 @@ class FairQueue:
         """Whether no key or ageing affects the order any more, so that the simpler `plain` can replace this object."""
         if self.keys.settings.fairness_by == "time":
             return False
+        if self._size or len(self.keys.limiters) or self.order.ageing_ms:
+            return False
         flow = self.keys.flows.get("")
-        is_new = flow is None or (flow.turn == self.keys.now + ROUND and not flow.usual_ms and not flow.paid_ms)
-        return is_new and not self._size and not len(self.keys.limiters) and not self.order.ageing_ms
+        if flow is None:
+            return True
+        return flow.turn == self.keys.now + ROUND and not flow.usual_ms and not flow.paid_ms
 
     def append(self, kind: str, priority: int, job_ids: list[int]) -> None:
         """Add new jobs without keys; see `ReadyJobs.append`."""
@@ -161,11 +164,11 @@ class FairQueue:
 
         That requires that all jobs have keys and the same, requested type, and no tags, limit keys or ageing.
         """
-        if len(self.types) + len(self._few) != 1 or len(self.plain) or len(self.tags) or len(self.keys.limiters):
+        if len(self.types) + len(self._few) != 1 or len(self.plain):
             return False
-        if self.keys.settings.fairness_by == "time":
+        if len(self.tags) or len(self.keys.limiters) or self.keys.settings.fairness_by == "time":
             return False
-        is_requested = types is None or any(kind in self.types or kind in self._few for kind in types)
+        is_requested = types is None or any(map(self._has_type, types))
         return is_requested and not self.keys.settings.fairness_weights and not self.order.ageing_ms
 
     def hand_out_run(
@@ -226,7 +229,9 @@ class FairQueue:
             if row.by_age is not None or flow.ready != len(row):
                 break
             size = len(job.payload) if details is None else carried(job)
-            if size > bytes_left or flow.since != since or (details is not None and details.has_expired(now_ms)):
+            if size > bytes_left or flow.since != since:
+                break
+            if details is not None and details.has_expired(now_ms):
                 break
             bytes_left -= size
             now = turn
@@ -317,8 +322,11 @@ class FairQueue:
         rank = self.turn_of(plain)
         return rank if best is None else min(rank, best)
 
+    def _has_type(self, kind: str) -> bool:
+        return kind in self.types or kind in self._few
+
     def _of_types(self, types: tuple[str, ...]) -> list[TypeQueue]:
-        kinds = [kind for kind in set(types) if kind in self.types or kind in self._few]
+        kinds = list(filter(self._has_type, set(types)))
         return [self.types.get(kind) or self._separate(kind) for kind in kinds]
 
     def has_limited(self, key: str, types: tuple[str, ...] | None, search: Search | None) -> bool:
@@ -459,4 +467,6 @@ class FairQueue:
 
 def _own(group_keys: GroupKeys | None) -> GroupKeys:
     """The keys of a job as its client set them, without the `late_ms` that ageing adds."""
-    return replace(group_keys, late_ms=0) if group_keys is not None and group_keys.late_ms else group_keys or _NO_KEYS
+    if group_keys is None:
+        return _NO_KEYS
+    return replace(group_keys, late_ms=0) if group_keys.late_ms else group_keys

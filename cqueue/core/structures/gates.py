@@ -39,8 +39,10 @@ class Gates:
 
     def guarded_types(self) -> list[str]:
         """The types whose waiters are enough, or have enough steps, to close their gate."""
-        most = constants.OVERSIZED_WAITERS_MAX
-        return [kind for kind, weight in self.waiting.items() if weight >= most or self.is_full_of_steps(kind)]
+        return [kind for kind in self.waiting if self._has_enough_waiters(kind)]
+
+    def _has_enough_waiters(self, kind: str) -> bool:
+        return self.waiting[kind] >= constants.OVERSIZED_WAITERS_MAX or self.is_full_of_steps(kind)
 
     def guards(self, types: tuple[str, ...] | None) -> bool:
         """Whether one of these types is guarded; with None, any type."""

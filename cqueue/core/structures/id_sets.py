@@ -45,7 +45,9 @@ def ids_of(few: Few | None) -> tuple[int, ...]:
 
 def without(few: Few | None, job_id: int) -> Few | None:
     """The set without `job_id`; None if that leaves it empty."""
-    left = () if few == job_id else tuple([other for other in ids_of(few) if other != job_id])
+    if few == job_id:
+        return None
+    left = tuple([other for other in ids_of(few) if other != job_id])
     return few_of(left) if left else None
 
 

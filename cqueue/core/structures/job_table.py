@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 from cqueue.core.types.jobs import Job
@@ -39,7 +40,7 @@ class Jobs:
 
     def __iter__(self) -> Iterator[Job]:
         """Every job, by ascending id."""
-        return (job for block in self._blocks.values() for job in block if job is not None)
+        return filter(None, chain.from_iterable(self._blocks.values()))
 
     def blocks(self) -> Iterable[list[Job | None]]:
         """The lists that hold all jobs, by ascending id, with None for each id without a job. Do not change them."""
@@ -77,6 +78,10 @@ class Jobs:
     def some(self, ids: list[int]) -> list[Job]:
         """The jobs with these ids, all of which must be present."""
         return self.find(ids)  # type: ignore[return-value]
+
+    def stored(self, ids: list[int]) -> list[Job]:
+        """The jobs with these ids, without those that are not present."""
+        return [job for job in self.find(ids) if job is not None]
 
     def append(self, ids: list[int], jobs: list[Job]) -> None:
         """Add jobs with consecutive ids, above every id added before."""
@@ -199,7 +204,9 @@ class ById[V]:
     def among(self, ids: list[int]) -> list[int]:
         """Those of `ids` that have a value."""
         blocks = self._blocks
-        return [job_id for job_id in ids if job_id in blocks.get(job_id >> _BLOCK_BITS, ())] if blocks else []
+        if not blocks:
+            return []
+        return [job_id for job_id in ids if job_id in blocks.get(job_id >> _BLOCK_BITS, ())]
 
     def put(self, job_id: int, value: V) -> None:
         """Set or replace a value."""

@@ -242,8 +242,9 @@ class QueueKeys:
             self._busy[limiter.key] = None
         if passing := min(limiter.waiting, limiter.available) - min(limiter.waiting, available_before):
             self.passing += passing
-            for kind, jobs in limiter.ready.items() if len(limiter.ready) <= _COUNTED_MAX else ():
-                self._count_passing(kind, min(jobs, limiter.available) - min(jobs, available_before))
+            if len(limiter.ready) <= _COUNTED_MAX:
+                for kind, jobs in limiter.ready.items():
+                    self._count_passing(kind, min(jobs, limiter.available) - min(jobs, available_before))
         self._account(limiter, had_jobs=had_jobs)
 
     def change_limits(self) -> list[str]:
@@ -254,7 +255,8 @@ class QueueKeys:
     def paused_keys(self, visits_max: int | None = None) -> list[str]:
         """The limit keys that a throttled job has paused, sorted. visits_max: how many keys to examine; None: all."""
         keys = islice(self._busy, visits_max)
-        return sorted([key for key in keys if (budget := self.limiters[key].budget) and budget.paused_ms])
+        budgets = [(key, budget) for key in keys if (budget := self.limiters[key].budget)]
+        return sorted([key for key, budget in budgets if budget.paused_ms])
 
     def count(self, limiter: KeyLimiter, kind: str, jobs: int) -> None:
         """Add `jobs`, which may be negative, to a limiter's number of ready jobs of the type `kind`."""
@@ -291,13 +293,21 @@ class QueueKeys:
         busy = [self.limiters[key] for key in sorted(self._busy)]
         limiters = [limiter for limiter in busy if limiter.due_ms]
         buckets = [(each.key, each.bucket.parts, each.bucket.at_ms) for each in limiters if each.bucket is not None]
-        budgets = [
-            (each.key, each.budget) for each in limiters if each.budget and (each.budget.spent or each.budget.paused_ms)
-        ]
+        budgets = [(each.key, each.budget) for each in limiters if each.budget]
+        budgets = [(key, budget) for key, budget in budgets if any((budget.spent, budget.paused_ms))]
         others = [(each.key, key_limits_of(each.settings)) for each in busy if each.settings is not self.limits]
         outdated = [(key, values) for key, values in others if values != key_limits_of(self.limits)]
         turns, paces = self._dump_flows()
-        return Turns(self.now, self.joined, turns, buckets, budgets, outdated, paces, self.debts_end)
+        return Turns(
+            now=self.now,
+            joined=self.joined,
+            flows=turns,
+            buckets=buckets,
+            budgets=budgets,
+            outdated=outdated,
+            paces=paces,
+            debts_end=self.debts_end,
+        )
 
     def _dump_flows(self) -> tuple[SortedRows[_Row], SortedRows[_Row]]:
         turns = SortedRows(_ROWS)
@@ -407,7 +417,9 @@ class KeyedJobs(Struct, eq=False, gc=False):
     def append(self, priority: int, place: Place) -> bool:
         """Add a job only if it belongs at the end of the plain list, as most jobs do. Returns whether it was added."""
         ids = self.ids
-        if type(ids) is not list or priority != self.priority or len(ids) >= _FEW or place < ids[-1]:
+        if type(ids) is not list or priority != self.priority:
+            return False
+        if len(ids) >= _FEW or place < ids[-1]:
             return False
         ids.append(place)
         return True
@@ -465,8 +477,10 @@ class KeyedJobs(Struct, eq=False, gc=False):
     def best(self) -> Rank:
         """The rank of the best job. Must not be empty."""
         many, order, ids = self.many, self.order, self.ids
-        if order.ageing_ms and (lists := self.by_age or many) and (aged := lists.first_aged(order)):
-            return order.rank(aged)
+        if order.ageing_ms:
+            lists = self.by_age or many
+            if lists and (aged := lists.first_aged(order)):
+                return order.rank(aged)
         if many is None:
             return order.rank((self.priority, ids[self.at] if type(ids) is list else ids))
         return order.rank(many.first())
@@ -634,7 +648,9 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         turn = (row.flow.turn, row.flow.since, *added)
         if row.group is None:
             self.enter(row, turn)
-        elif row.listed is None and row.group is row.flow and row.limiter is not None and not row.limiter.available:
+            return turn
+        is_new_in_flow = row.listed is None and row.group is row.flow
+        if is_new_in_flow and row.limiter is not None and not row.limiter.available:
             row.limiter.held_back[self.what, row.group_keys] = None  # so that no dequeue has to pass all such rows
         else:
             group = self._groups[row.group]

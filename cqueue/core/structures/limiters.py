@@ -176,7 +176,8 @@ class KeyLimiter:
         self.bucket = bucket and TokenBucket(*rate, *bucket)
         self.budget = budget
         self.refresh(settings, budget.at_ms if budget else self.bucket.at_ms if self.bucket else 0)
-        if budget is not None and not budget.rate_milli and self.budget is not None and not self.budget.rate_milli:
+        was_mere_pause = budget is not None and not budget.rate_milli
+        if was_mere_pause and self.budget is not None and not self.budget.rate_milli:
             self.budget = budget  # A mere pause has no burst yet on the members that have not restarted.
 
     @property

@@ -236,7 +236,9 @@ class ReadyJobs:
             self._drop_if_empty(kind, lists)
             return taken
         ranks = sorted(self._ranks(self._few[kind]))
-        ranks = [rank for rank in ranks if bound is None or rank < bound][:count]
+        if bound is not None:
+            ranks = [rank for rank in ranks if rank < bound]
+        ranks = ranks[:count]
         for priority, place in ranks:
             self._others.discard(priority, place)
             discard_id(self._few, kind, int(place))

@@ -158,7 +158,9 @@ class Searches[Part](ABC):
     def parts(self, search: Search) -> list[Part]:
         """The parts that together have the jobs of a search."""
         parts = self.complete(search.key)
-        return [parts[kind] for kind in search.kinds if kind in parts] if parts else []
+        if not parts:
+            return []
+        return [parts[kind] for kind in search.kinds if kind in parts]
 
     def complete(self, key: IndexKey) -> dict[str, Part]:
         """Fill the rest of an index, and return all its parts."""

@@ -151,8 +151,10 @@ class SortedList[T: Any]:
         """Remove up to `count` items from the front: the first one, then those lower than `below`."""
         parts = self._parts
         taken: list[T] = []
-        while parts and len(taken) < count and (below is None or not taken or parts[0][0] < below):
+        while parts and len(taken) < count:
             part = parts[0]
+            if below is not None and taken and not part[0] < below:
+                break
             end = min(count - len(taken), len(part))
             if below is not None:
                 end = max(bisect_left(part, below, 0, end), 1)

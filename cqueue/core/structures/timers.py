@@ -157,9 +157,8 @@ class TimerWheel[Timed: (int, str, tuple[str, str])]:
     def count_due(self, now_ms: int) -> int:
         """The number of keys that are due, without those of the current bucket of 64 ms."""
         spans = [span for number, span in self.spans.items() if number <= now_ms >> _SPAN_BITS]
-        return sum(
-            [len(bucket) for span in spans for number, bucket in span.items() if number < now_ms >> _BUCKET_BITS]
-        )
+        buckets = [each for span in spans for each in span.items()]
+        return sum([len(bucket) for number, bucket in buckets if number < now_ms >> _BUCKET_BITS])
 
     def take_due(self, now_ms: int, count_max: int) -> list[Timed]:
         """Remove and return up to `count_max` keys due at or before `now_ms`: earliest first, then by key."""

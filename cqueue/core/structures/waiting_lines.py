@@ -40,7 +40,15 @@ class Selector(NamedTuple):
 
     def as_dequeue(self) -> Dequeue:
         """A dequeue that asks for these jobs."""
-        return Dequeue(1, 0, None, self.queues, self.types, dict(self.tags), knows_step_errors=self.knows_step_errors)
+        return Dequeue(
+            count=1,
+            lease_ms=0,
+            consumer=None,
+            queues=self.queues,
+            types=self.types,
+            tags=dict(self.tags),
+            knows_step_errors=self.knows_step_errors,
+        )
 
 
 LimitId = tuple[str, str]
@@ -143,7 +151,9 @@ class Waitlists:
     def second_permit(self, limit: LimitId, waiter: Waiter) -> MissedPermit | None:
         """The missed permit for which a waiter is back on this waitlist, if any."""
         missed = self.missed.get(waiter[0])
-        return missed if missed and missed.back_ms and (missed.limit, missed.weight) == (limit, waiter[1]) else None
+        if not missed or not missed.back_ms:
+            return None
+        return missed if (missed.limit, missed.weight) == (limit, waiter[1]) else None
 
     def add(self, limit: LimitId, waiter: Waiter, called_ms: int = 0, ends_ms: int = 0) -> None:
         """Append a waiter to a waitlist. Unless `ends_ms` is 0, the waiter is called until then."""

@@ -67,12 +67,12 @@ class Figures(Struct, array_like=True, gc=False):
     def packed(self) -> tuple[object, ...]:
         """The fields to encode: without the last four if these are empty, as versions before 1.4 encode them."""
         fields = astuple(self)
-        return fields if self.sums or self.step_tries or self.repeats or self.suspended else fields[:-4]
+        return fields if any(fields[-4:]) else fields[:-4]
 
     @property
     def is_empty(self) -> bool:
         """Whether nothing happened, and no job waits."""
-        return not (self.enqueued or self.waits or self.concluded or self.failed or self.depth or self.step_tries)
+        return not any((self.enqueued, self.waits, self.concluded, self.failed, self.depth, self.step_tries))
 
     def condensed(self, depth: int) -> Figures:
         """A copy with the given `depth`, and with each histogram reduced to at most four buckets."""
