@@ -91,7 +91,8 @@ class LogCompaction:
             return  # dropping entries starts in the next iteration, to keep this one short
         self._note_installed()
         is_outdated = self._latest.index < self.keep_from <= applied
-        is_due = (self._is_worth_it(applied) or self.is_wanted or is_outdated) and applied > self._latest.index
+        has_reason = self._is_worth_it(applied) or self.is_wanted or is_outdated
+        is_due = has_reason and applied > self._latest.index
         if is_due or self._snapshots.is_damaged:
             held = self._journal.entry_at(applied)
             if held is not None:

@@ -400,7 +400,9 @@ def _cause(directory: Path, error: OSError) -> str:
         return _whose(Path(error.filename or directory))
     if error.errno == errno.ENOSPC and _has_no_inodes(directory):
         return "the file system has no inodes left. Delete files outside the data directory, and start the node again"
-    return _CAUSES.get(error.errno or 0) or error.strerror or str(error)
+    if error.errno in _CAUSES:
+        return _CAUSES[error.errno]
+    return error.strerror or str(error)
 
 
 def _has_no_inodes(directory: Path) -> bool:

@@ -441,7 +441,8 @@ def read_journal(directory: Path, *, is_new: bool = False) -> Contents:
 
 def _segments(directory: Path, *, is_new: bool) -> tuple[list[Segment], list[Path]]:
     """Find the segments, and the files after them whose creation a power failure interrupted."""
-    paths = sorted(path for path in directory.iterdir() if path.name.isdecimal()) if directory.is_dir() else []
+    listed = directory.iterdir() if directory.is_dir() else ()
+    paths = sorted(path for path in listed if path.name.isdecimal())
     found = [Segment.read_header(path) for path in paths]
     segments: list[Segment] = []
     for segment in found:
@@ -449,7 +450,9 @@ def _segments(directory: Path, *, is_new: bool) -> tuple[list[Segment], list[Pat
             break
         segments.append(segment)
     count = len(segments)
-    if any(later is not None and later.synced_end for later in found[count:]) or (paths and not count and not is_new):
+    has_gap = any(later is not None and later.synced_end for later in found[count:])
+    lacks_first = paths and not count and not is_new
+    if has_gap or lacks_first:
         raise damaged_file(paths[count], "the preceding part of the journal is missing")
     if segments and segments[-1].is_followed:
         raise damaged_file(segments[-1].path, "the next journal file is missing")

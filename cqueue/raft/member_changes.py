@@ -115,7 +115,9 @@ class MemberChanges:
             self._change.done = done
             return
         node, members, me = order.node, self._raft.configuration.members, self._raft.node_id
-        if (order.verb == ADD and node in members) or (order.verb == TRANSFER and node == me):
+        is_added = order.verb == ADD and node in members
+        is_transferred = order.verb == TRANSFER and node == me
+        if is_added or is_transferred:
             done(None)
         elif order.verb != ADD and node is not None and node not in members:
             done(Failure("not_found", f"{node} is not a member of the cluster; the members are {', '.join(members)}"))

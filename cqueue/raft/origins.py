@@ -97,11 +97,13 @@ class Origins:
     @property
     def others(self) -> dict[str, str]:
         """{node id: its origin} for the nodes that can be reached, and whose data has another origin."""
-        return {
-            peer.id: str(claim)
-            for peer, claim in self._claims.items()
-            if claim and claim.origin and (not self._raft.is_connected(peer) or claim.history != self._claim.history)
-        }
+        others = {}
+        for peer, claim in self._claims.items():
+            if not claim or not claim.origin:
+                continue
+            if not self._raft.is_connected(peer) or claim.history != self._claim.history:
+                others[peer.id] = str(claim)
+        return others
 
     # -- connections ---------------------------------------------------------------------------
 
@@ -170,7 +172,8 @@ class Origins:
         if lacks_id and self._raft.is_leader and not self._raft.has_uncommitted():
             # After a forced bootstrap, only another member may know the id.
             claims = [self._claim, *(claim for peer, claim in self._claims.items() if self._raft.is_connected(peer))]
-            known = max(claim.origin.cluster if claim and claim.origin else "" for claim in claims)
+            origins = [claim.origin for claim in filter(None, claims) if claim.origin]
+            known = max([each.cluster for each in origins], default="")
             self._raft.log_cluster_id(known)
         self._announce()
         why = self._why_odd()
@@ -213,9 +216,8 @@ class Origins:
         advice = f"To give this node the data of the majority, {self._repair}"
         if self._journal.origin.has_diverged:
             return f"this node refuses all requests because its state differs from that of a majority. {advice}"
-        strangers = {
-            peer.id: str(claim) for peer, claim in self._claims.items() if not self._raft.is_connected(peer) and claim
-        }
+        refused = {peer: claim for peer, claim in self._claims.items() if not self._raft.is_connected(peer)}
+        strangers = {peer.id: str(claim) for peer, claim in refused.items() if claim}
         for name in strangers.values():
             sharing = {node_id for node_id, theirs in strangers.items() if theirs == name}
             if self._raft.configuration.is_majority(sharing):

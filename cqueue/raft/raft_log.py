@@ -256,7 +256,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
     def members_since(self, index: int) -> set[str]:
         """The members of the configuration at `index`, and of all later ones."""
         held = [self.configuration_at(index), *(later for at, later in self._configurations if at > index)]
-        return {member for configuration in held if configuration is not None for member in configuration.members}
+        return {member for configuration in filter(None, held) for member in configuration.members}
 
     def set_configuration(self, index: int, configuration: Configuration) -> None:
         """Set the configuration as of `index`; it overrides all entries up to there."""
