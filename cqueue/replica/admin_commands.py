@@ -125,7 +125,8 @@ class AdminCommands:
         if failure is not None and failure.code == "change_in_progress" and opened.sends > 1:
             return  # leadership moved, perhaps because of this very order: send it again
         del self.open[number]
-        if failure is not None and failure.code == "not_found" and opened.order.verb == REMOVE and opened.sends > 1:
+        is_repeated_removal = opened.order.verb == REMOVE and opened.sends > 1
+        if is_repeated_removal and failure is not None and failure.code == "not_found":
             # An earlier attempt removed the node, and its answer was lost.
             failure = None
         self._end(opened.request, failure, members)

@@ -77,7 +77,8 @@ class Backups:
         index, term = self._consensus.applied_index, self._consensus.applied_term
         # Without a leader, a node does not know which entries at the end of its log a majority has acknowledged.
         tail = self._consensus.unapplied() if self._consensus.leader_id is None else []
-        tail = [entry for entry in tail if failed_index is None or entry.index < failed_index]
+        if failed_index is not None:
+            tail = [entry for entry in tail if entry.index < failed_index]
         if tail:
             _, index, term = tail[-1]
         write = partial(_write, request.body, index, term, self._machine(), tail, history=self._consensus.log_name)

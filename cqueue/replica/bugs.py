@@ -266,12 +266,15 @@ def _stored_jobs_of(operations: list[Any], machine: StateMachine | None) -> list
     """The stored jobs that these operations name. A worker reports several jobs in one operation."""
     named = [each for op in operations for each in getattr(op, "ids", getattr(op, "jobs", ()))]
     ids = [getattr(each, "id", each) for each in named]
-    return [job for job_id in ids if machine and (job := machine.state.jobs.get(job_id))]
+    if machine is None:
+        return []
+    return list(filter(None, map(machine.state.jobs.get, ids)))
 
 
 def _variables(frames: list[FrameType]) -> list[Any]:
     """The values in these frames, outermost first. Those of `run_due` may be left over from an earlier timer."""
-    return [value for frame in frames if frame.f_code is not run_due.__code__ for value in frame.f_locals.values()]
+    current = [frame for frame in frames if frame.f_code is not run_due.__code__]
+    return [value for frame in current for value in frame.f_locals.values()]
 
 
 def _owner_of_timer(frames: list[FrameType]) -> Job | Schedule | Queue | None:
@@ -285,4 +288,5 @@ def _owner_of_timer(frames: list[FrameType]) -> Job | Schedule | Queue | None:
 def _queues_of(operation: Any) -> list[str]:
     """The queues that an operation names."""
     named = [getattr(operation, "queue", None), *getattr(operation, "queues", ())]
-    return [name for name in (*named, *[new.queue for new in getattr(operation, "new_jobs", ())]) if name]
+    named += [new.queue for new in getattr(operation, "new_jobs", ())]
+    return [name for name in named if name]

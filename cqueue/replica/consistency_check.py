@@ -235,18 +235,18 @@ def compare_digests(
     known = Counter(digest for digest in found.values() if digest)
     most, count = known.most_common(1)[0] if known else (b"", 0)
     right = most if len(known) == 1 or count > len(members) / 2 else b""
-    states = {
-        node_id: "silent"
-        if node_id not in found
-        else "busy"
-        if not found[node_id]
-        else "equal"
-        if found[node_id] == right
-        else "differs"
-        for node_id in members
-    }
+    states = {node_id: _state_of(found.get(node_id), right) for node_id in members}
     states |= {node_id: "differs" for node_id in members if node_id in odd and node_id not in found}
     result = "differ" if "differs" in states.values() else "equal" if known.total() == len(members) else "incomplete"
     return Verdict(
         index, result, [MemberDigest(node_id, states[node_id], found.get(node_id, b"").hex()) for node_id in members]
     )
+
+
+def _state_of(digest: bytes | None, right: bytes) -> str:
+    """How a member's digest compares. It is None if the member has not responded, and empty if the member is busy."""
+    if digest is None:
+        return "silent"
+    if not digest:
+        return "busy"
+    return "equal" if digest == right else "differs"

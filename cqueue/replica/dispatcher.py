@@ -22,7 +22,7 @@ from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types.constants import DEQUEUE_JOBS_MAX
 from cqueue.core.types.jobs import WITH_ERRORS, Job
-from cqueue.core.types.operations import Dequeue, DequeueKey, Enqueue
+from cqueue.core.types.operations import Dequeue, DequeueKey, Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.replica.requests import Request
 from cqueue.replica.roster import Claim, Kind, Roster, Tags, Types, Wish, Worker
@@ -77,7 +77,9 @@ class Offer:
 
     def __init__(self, machine: StateMachine, roster: Roster, supply: Supply, claim: Claim) -> None:
         operation, wish = claim.operation, claim.worker.wish
-        new = {} if wish.tags else {kind: jobs for kind, jobs in supply.incoming.items() if wish.takes(*kind)}
+        new = {}
+        if not wish.tags:
+            new = {kind: jobs for kind, jobs in supply.incoming.items() if wish.takes(*kind)}
         self.kinds = frozenset([*new, *[kind for kind in ready_kinds(machine, operation.queues) if wish.takes(*kind)]])
         self.key = wish.tags, wish.types, self.kinds
         self._types = {kind for _, kind in self.kinds}
@@ -127,8 +129,10 @@ class Offer:
         backlog = max(jobs, self._uncounted) - sum(shares.values())
         if not any(map(_can_take_now, shares)):  # Jobs do not wait for a worker that may never ask again.
             shares = self._fill(min(jobs, 1), _can_take_now, plain)
+        if backlog <= 0:
+            return shares
         are_all_placed = sum(shares.values()) >= jobs
-        for worker in dict.fromkeys(asking) if backlog > 0 else ():
+        for worker in dict.fromkeys(asking):
             if worker in shares or not are_all_placed:
                 shares[worker] = shares.get(worker, 0) + backlog * worker.record.slots // self._slots
         return shares
@@ -197,7 +201,8 @@ class Dispatcher:
         """The dequeues that a worker has given up, because it has used the name in their key again."""
         name = claim.operation.key and claim.operation.key.name
         others = [(request, each.operation.key) for request, each in claim.worker.asking.items() if each is not claim]
-        return [request for request, key in others if key and key.name == name]
+        names = {request: key.name for request, key in others if key}
+        return [request for request in names if names[request] == name]
 
     def limit(self, request: Request, machine: StateMachine, now_s: float) -> None:
         """Lower the count of a worker's dequeue that goes to the log as soon as it has arrived."""
@@ -217,7 +222,7 @@ class Dispatcher:
         """
         if not isinstance(operation := request.operation, Enqueue):
             return []
-        jobs = [job for job in operation.jobs if job.options is None or job.options.is_ready_at_once]
+        jobs = filter(_is_ready_at_once, operation.jobs)
         joined: list[Request] = []
         for (queue, kind), count in Counter([(job.queue, job.type) for job in jobs]).items():
             if machine.hands_out_at_once(queue):
@@ -251,7 +256,8 @@ class Dispatcher:
         for group in groups:
             names = group.operation.queues
             if not filling.isdisjoint(names) or machine.available(group.operation, 1):
-                stocked = [name for name in names if name in filling or (name in known and known[name].ready)]
+                with_jobs = [name for name in known.keys() & names if known[name].ready]
+                stocked = filling.intersection(names).union(with_jobs)
                 alike.setdefault((frozenset(stocked) or group, group.criteria[1:]), []).append(group)
         return alike.values()
 
@@ -266,7 +272,8 @@ class Dispatcher:
         granted: dict[Request, int] = {}
         for taker, share in offer.shares(waiting, rivals, now_s, is_overdue=is_overdue).items():
             taken = 0
-            for request in [taker] if isinstance(taker, Request) else taker.asking:
+            requests = [taker] if isinstance(taker, Request) else taker.asking
+            for request in requests:
                 is_offered = request is taker or (request.parked and self._waiting.group_of[request] in own)
                 if is_offered and taken < min(share, offer.left):
                     granted[request] = self._grant(request, share - taken, offer)
@@ -313,8 +320,9 @@ class Dispatcher:
         if len(worker.responses) > CLAIMS_MAX:
             del worker.responses[next(iter(worker.responses))]
         worker.record.busy += len(jobs)
-        for kind in {job.type for job in jobs} if len(worker.record.health) < ipc.HEALTH_TYPES_MAX else ():
-            worker.record.health.setdefault(kind, "ok")
+        if len(worker.record.health) < ipc.HEALTH_TYPES_MAX:
+            for kind in {job.type for job in jobs}:
+                worker.record.health.setdefault(kind, "ok")
         self._roster.touch(worker)
 
 
@@ -347,3 +355,7 @@ def _with_count(operation: Any, count: int) -> Any:
     if isinstance(operation, Dequeue):
         return replace(operation, count=count)
     return replace(operation, operation=_with_count(operation.operation, count))
+
+
+def _is_ready_at_once(job: NewJob) -> bool:
+    return job.options is None or job.options.is_ready_at_once

@@ -148,7 +148,8 @@ class DivergenceWatch:
         ours = known.get(consensus.node_id)
         if ours is None:
             return
-        others = {member: known[member] for member, is_up in consensus.peer_states if is_up and member in known}
+        connected = [member for member, is_up in consensus.peer_states if is_up]
+        others = {member: known[member] for member in connected if member in known}
         for member, theirs in others.items():
             if place < self._judged.get(member, place):
                 continue  # an agreement before the states diverged says nothing about the present

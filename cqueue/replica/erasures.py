@@ -90,7 +90,9 @@ class Erasures:
 
     def _progress(self, check: _Check) -> ipc.Unconfirmed:
         found, state, connected = ipc.Unconfirmed([], []), self._state(), dict(self._consensus.peer_states)
-        for member in self._consensus.members if state.erased_index else ():
+        if not state.erased_index:
+            return found
+        for member in self._consensus.members:
             oldest_index, said_s = check.answers.get(member, (0, check.begun_s))
             if state.erasing or oldest_index <= state.erased_index:
                 is_there = connected.get(member, True) and self._clock.monotonic_s() < said_s + SILENT_S

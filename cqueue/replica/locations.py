@@ -47,8 +47,11 @@ class Locations:
 
     def check_in(self, given: ipc.CheckIn, state: State) -> None:
         """Keep and pass on the locations of the jobs that the caller holds. Others are ignored."""
-        found = ((each, state.jobs.get(each.id)) for each in given.located)
-        held = [each for each, job in found if job and _is_about(each, job) and reaches(given.scope, job.queue)]
+        held = []
+        for each in given.located:
+            job = state.jobs.get(each.id)
+            if job and _is_about(each, job) and reaches(given.scope, job.queue):
+                held.append(each)
         if not held:
             return
         self._keep(held)

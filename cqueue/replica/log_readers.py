@@ -93,7 +93,14 @@ class LogReaders:
             self._note(wanted.after if entries else None)
         time_ms = max(time_ms, consensus.now_ms())
         replay_s = self._entry_s * max(len(entries) - 1, 0)
-        page = LogPage(consensus.log_name, applied, time_ms, entries, replay_s, self._state().paused_ms > 0)
+        page = LogPage(
+            origin=consensus.log_name,
+            applied_index=applied,
+            time_ms=time_ms,
+            entries=entries,
+            replay_s=replay_s,
+            is_paused=self._state().paused_ms > 0,
+        )
         request.answer(ipc.RESULT, applied, ipc.encode(page))
 
     def _note(self, index: int | None) -> None:

@@ -136,8 +136,8 @@ class ReplicaMetrics:
 
     def _count_runs(self, machine: StateMachine) -> None:
         # The entry was this batch, so all jobs it finished were finished by the batch.
-        found = machine.state.jobs.find(machine.state.finished_now)
-        concluded = [job for job in found if job is not None and job.status == CONCLUDED]
+        found = machine.state.jobs.stored(machine.state.finished_now)
+        concluded = [job for job in found if job.status == CONCLUDED]
         reported_ms = machine.state.ran_now
         for (queue, kind), alike in _by_kind(concluded):
             runs_ms = [job.finished_ms - job.started_ms for job in alike]
@@ -178,11 +178,11 @@ def _by_kind(jobs: list[Job]) -> list[tuple[tuple[str, str], list[Job]]]:
     """Group jobs by queue and type."""
     if len(jobs) == 1:
         return [((jobs[0].queue, jobs[0].type), jobs)]
-    return [
-        ((queue, kind), alike)
-        for kind, of_type in grouped([job.type for job in jobs], jobs)
-        for queue, alike in grouped([job.queue for job in of_type], of_type)
-    ]
+    groups = []
+    for kind, of_type in grouped([job.type for job in jobs], jobs):
+        by_queue = grouped([job.queue for job in of_type], of_type)
+        groups += [((queue, kind), alike) for queue, alike in by_queue]
+    return groups
 
 
 def _of_schedules(schedules: Schedules, now_ms: int) -> dict[Series, int]:

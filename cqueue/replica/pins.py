@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.memory.job_memory import carried, carried_by
 from cqueue.core.state.state import State
 from cqueue.core.types.jobs import Change, Details, Job, Step
@@ -75,7 +76,7 @@ class Pin:
             return False
         if spool.of_process.is_over_budget:  # A copy would wait in memory, too.
             return True
-        steps = sum([len(job.details.steps or ()) for job in jobs if job.details is not None])
+        steps = sum([len(steps_of(job)) for job in jobs])
         return size >= (len(jobs) + steps) * LARGE_VALUE_BYTES
 
     def _in_page(self, page: Page, query: Query) -> Page:
@@ -89,7 +90,8 @@ class Pin:
         last_id = page.jobs[count - 1].id
         page = replace(page, jobs=page.jobs[:count], next=last_id)
         if type(query) is GetChildren:
-            gone, erased = ([each for each in ids if each < last_id] for ids in (page.gone, page.erased))
+            gone = [each for each in page.gone if each < last_id]
+            erased = [each for each in page.erased if each < last_id]
             page = replace(page, gone=gone, erased=erased)
         return page
 
@@ -162,12 +164,11 @@ def _json_of(value: bytes | str) -> bytes:
 
 def _bytes_of_leased(jobs: list[Job]) -> int:
     """The size of the leased jobs that have a larger payload, steps or errors. Counting all would slow batches down."""
-    notable = [
-        job
-        for job in jobs
-        if len(job.payload) > PLAIN_PAYLOAD_BYTES_MAX
-        or (job.details is not None and (job.details.steps or len(job.details.changes) > 1))
-    ]
+    notable = []
+    for job in jobs:
+        has_history = job.details is not None and (job.details.steps or len(job.details.changes) > 1)
+        if has_history or len(job.payload) > PLAIN_PAYLOAD_BYTES_MAX:
+            notable.append(job)
     return carried_by(notable) if notable else 0
 
 

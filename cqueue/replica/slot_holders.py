@@ -49,7 +49,8 @@ def with_busy_keys(found: Explanation, job: Job, running: list[Job]) -> Explanat
     neighbours = [each for each in running if each.queue == job.queue]
 
     def majority(keys: list[str], own: str) -> str:
-        return next((key for key, held in Counter(keys).items() if 2 * held > len(running) and key != own), "")
+        others = Counter([key for key in keys if key != own])
+        return next((key for key, held in others.items() if 2 * held > len(running)), "")
 
     limit_key = majority([each.limit_key for each in neighbours], job.limit_key)
     fairness_key = majority([each.fairness_key for each in neighbours], job.fairness_key)
@@ -68,7 +69,9 @@ def with_type_at_key_limit(found: Explanation, job: Job, running: list[Job]) -> 
 def holder_of(state: State, workers: Collection[Worker]) -> Holder | None:
     """The type that holds the slots of these workers; None if no type does, or if half of their slots are free."""
     jobs = running_at(state, workers)
-    if not jobs or 2 * sum([each.record.busy for each in workers]) < sum([each.record.slots for each in workers]):
+    busy = sum([each.record.busy for each in workers])
+    slots = sum([each.record.slots for each in workers])
+    if not jobs or 2 * busy < slots:
         return None
     [((queue, kind), held)] = Counter([(job.queue, job.type) for job in jobs]).most_common(1)
     if 2 * held < len(jobs):

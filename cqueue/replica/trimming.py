@@ -27,7 +27,11 @@ def _with_wanted_steps(job: Job, wanted: WantedSteps) -> Job:
     if job.details is None or not job.details.steps or _needs_all_steps(job, wanted):
         return job
     message_id = wanted.message_id or None
-    steps = {name: step for name, step in job.details.steps.items() if step.is_error or step.message_id == message_id}
+    steps = {}
+    for name, step in job.details.steps.items():
+        is_wanted = step.is_error or step.message_id == message_id
+        if is_wanted:
+            steps[name] = step
     return replace(job, details=replace(job.details, steps=steps))
 
 

@@ -186,7 +186,8 @@ class WaitQueue:
         """Mark the groups that may get the jobs that a log entry made ready as candidates."""
         for queue, what in ready:
             if groups := self._found_by.get(queue):
-                for key in groups if what is None else _keys_for(what):
+                keys = groups if what is None else _keys_for(what)
+                for key in keys:
                     self.candidates.update(groups.get(key, {}))
 
     def take(self, request: Request) -> Request:
@@ -206,7 +207,7 @@ class WaitQueue:
             return []
         if len(groups) > _JOINING_MAX:
             return []
-        lines = [group.parked for group in groups if group.operation.types is None or kind in group.operation.types]
+        lines = [group.parked for group in groups if _takes_type(group.operation, kind)]
         oldest = []
         for request in merge(*lines):
             oldest.append(request)
@@ -232,7 +233,9 @@ class WaitQueue:
     def take_watching(self, job_ids: Iterable[int]) -> list[Request]:
         """Remove and return the queries that waited for these jobs."""
         watched = self._watched
-        released = [request for job_id in job_ids for request in watched.get(job_id, ())] if watched else []
+        if not watched:
+            return []
+        released = [request for job_id in job_ids for request in watched.get(job_id, ())]
         for request in released:
             self.leave(request)
         return released
@@ -263,3 +266,7 @@ class WaitQueue:
             self.candidates.pop(group, None)
             for queue, what in group.keys:
                 remove_from(self._found_by, queue, what, group)
+
+
+def _takes_type(operation: Dequeue, kind: str) -> bool:
+    return operation.types is None or kind in operation.types
