@@ -122,12 +122,14 @@ class Principal(Struct, frozen=True):
         """
         if not self.grants:
             return self
-        patterns = sorted({pattern for grant in self.grants if grant.roles & roles for pattern in grant.patterns})
-        held = frozenset(
-            role
-            for role in {role for grant in self.grants for role in grant.roles}
-            if all(any(grant.allows(role, pattern) for grant in self.grants) for pattern in patterns)
-        )
+        fitting = [grant for grant in self.grants if grant.roles & roles]
+        patterns = sorted({pattern for grant in fitting for pattern in grant.patterns})
+        granted = {role for grant in self.grants for role in grant.roles}
+
+        def holds_everywhere(role: Role) -> bool:
+            return all(any(grant.allows(role, pattern) for grant in self.grants) for pattern in patterns)
+
+        held = frozenset(filter(holds_everywhere, granted))
         try:
             return replace(self, roles=held, queues=check_patterns(patterns, frozenset()))
         except ValueError as error:
@@ -161,8 +163,9 @@ class Principal(Struct, frozen=True):
         if isinstance(operation, _PER_JOB):
             if isinstance(operation, operations.Update) and operation.changes.queue is not None:
                 self.check_queue(operation.changes.queue)
-            for new in operation.new_jobs if isinstance(operation, operations.Spawn) else ():
-                self.check_queue(new.queue)
+            if isinstance(operation, operations.Spawn):
+                for new in operation.new_jobs:
+                    self.check_queue(new.queue)
             return operations.Scoped(self.queues, operation)
         if isinstance(operation, operations.LimitOperation):
             raise Refused(

@@ -38,7 +38,8 @@ class PushHosts:
     def check(self, host: str) -> None:
         """Raise `Forbidden` unless a host is listed."""
         name = host.lower().rstrip(".")
-        if any(each in {name, ANY} or (each[:2] == "*." and name.endswith(each[1:])) for each in self._names):
+        domains = tuple([each[1:] for each in self._names if each.startswith("*.")])
+        if name in self._names or ANY in self._names or name.endswith(domains):
             return
         try:
             is_named = self._has(ip_address(name))

@@ -132,8 +132,8 @@ def _parts(
     """
     places = [(cluster, queue) for queue in operation.queues for cluster in holders(queue)]
     if operation.weights is None:
-        runs = groupby(places, None if is_keyed else itemgetter(0))
-        return [(run[0][0], [queue for _, queue in run], operation.count) for _, each in runs if (run := list(each))]
+        runs = [list(run) for _, run in groupby(places, None if is_keyed else itemgetter(0))]
+        return [(run[0][0], [queue for _, queue in run], operation.count) for run in runs]
     from cqueue.core.handlers.dequeue import shares  # noqa: PLC0415 - few web processes need it
 
     queues: dict[str, list[str]] = {}
@@ -146,7 +146,9 @@ def _parts(
     rest = [
         (cluster, queues[cluster], operation.count) for cluster in sorted(parts, key=parts.__getitem__, reverse=True)
     ]
-    return rest if is_keyed else [(cluster, queues[cluster], part) for cluster, part in parts.items() if part] + rest
+    if is_keyed:
+        return rest
+    return [(cluster, queues[cluster], part) for cluster, part in parts.items() if part] + rest
 
 
 def receive_jobs(forwarder: Forwarder, environ: Environ, wanted: Receiving) -> Answer:

@@ -40,13 +40,12 @@ class HoldingsAnswer(Struct):
 def holdings_of(clusters: Clusters, own: Placement, quotas: Quotas) -> HoldingsAnswer:
     """What other clusters need to know of this cluster."""
     foreign = {name: each for name, each in own.queues.items() if clusters.of_queue(name) != clusters.own}
-    return HoldingsAnswer(
-        [name for name, each in foreign.items() if each.is_paused],
-        {name: each.settings for name, each in foreign.items() if each.settings},
-        {each.pattern: each.max_bytes for each in quotas.quotas},
-        [name for name, queue in own.schedules.items() if clusters.of_queue(queue) == clusters.own],
-        {name: hashes for name, each in foreign.items() if (hashes := _key_hashes(each))},
-    )
+    paused = [name for name, each in foreign.items() if each.is_paused]
+    settings = {name: each.settings for name, each in foreign.items() if each.settings}
+    max_bytes = {each.pattern: each.max_bytes for each in quotas.quotas}
+    schedules = [name for name, queue in own.schedules.items() if clusters.of_queue(queue) == clusters.own]
+    keys = {name: hashes for name, each in foreign.items() if (hashes := _key_hashes(each))}
+    return HoldingsAnswer(paused, settings, max_bytes, schedules, keys)
 
 
 def _key_hashes(queue: QueuePlacement) -> list[int]:
@@ -123,6 +122,7 @@ def _quotas_left_behind(
     for pattern in sorted(holdings.quotas.keys() - patterns):
         narrower = tuple([each for each in patterns if reaches((pattern,), each)])
         prefix = pattern.partition("*")[0]  # for speed: there may be thousands of queues for each quota
-        matching = (name for name in own.queues if name.startswith(prefix) and reaches((pattern,), name))
+        similar = [name for name in own.queues if name.startswith(prefix)]
+        matching = (name for name in similar if reaches((pattern,), name))
         if queue := next((name for name in matching if not reaches(narrower, name)), None):
             yield problem("quota_left_behind", pattern, now, other=other, detail=queue, count=holdings.quotas[pattern])

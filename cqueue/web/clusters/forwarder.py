@@ -61,11 +61,12 @@ class Forwarder:
         self._recalled: dict[ClientConnection, float] = {}
         self._left_out_until_s: dict[str, float] = {}
         certificates, learn = Certificates(settings), self.queues.learn
-        self.links = {
-            name: [NodeLink(url, name, clusters.digest, certificates, partial(learn, name, url)) for url in each.nodes]
-            for name, each in clusters.by_name.items()
-            if name != clusters.own
-        }
+        self.links: dict[str, list[NodeLink]] = {}
+        for name, each in clusters.by_name.items():
+            if name != clusters.own:
+                self.links[name] = [
+                    NodeLink(url, name, clusters.digest, certificates, partial(learn, name, url)) for url in each.nodes
+                ]
         self._all_links = [each for links in self.links.values() for each in links]
         link.on_drain.update([each.drain for each in self._all_links])
         self.answer_here: Callable[[Environ], Answer]
@@ -116,8 +117,10 @@ class Forwarder:
                     raise unknown from error
                 doubt = None if is_harmless else unknown
             links.sort(key=partial(is_, link))  # try the other nodes first from now on
-        if doubt and not (answer and (answer.status.startswith("2") or _is_stored(environ, answer))):
-            raise doubt
+        if doubt:
+            is_settled = answer and (answer.status.startswith("2") or _is_stored(environ, answer))
+            if not is_settled:
+                raise doubt
         if answer is None:
             raise Unavailable(f"no node of the cluster {cluster} can be reached", code="not_ready")
         return answer

@@ -318,7 +318,8 @@ def request_of(environ: Environ, connection: str = "keep-alive") -> bytes:
 @lru_cache(maxsize=1024)
 def _header(name: str, is_completed: bool) -> str:  # noqa: FBT001 - the cache is faster with positional arguments
     """Turn a key of the WSGI environment into the start of a header line, `NAME: `, or "" if it is not forwarded."""
-    if not name.startswith(("HTTP_", "CONTENT_")) or name in _UNSENT or (is_completed and name in _OF_CLIENT):
+    is_left_out = name in _UNSENT or (is_completed and name in _OF_CLIENT)
+    if is_left_out or not name.startswith(("HTTP_", "CONTENT_")):
         return ""
     return f"{name.removeprefix('HTTP_').replace('_', '-')}: "
 

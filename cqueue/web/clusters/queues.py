@@ -102,7 +102,8 @@ class ClusterQueues:
         found: dict[str, None] = {}
         for queue in queues:
             home, mark = self._clusters.of_queue(queue), mark_of(queue)
-            others = [cluster for (cluster, _), marks in self._elsewhere.items() if mark in marks and cluster != home]
+            holders = [cluster for (cluster, _), marks in self._elsewhere.items() if mark in marks]
+            others = [cluster for cluster in holders if cluster != home]
             found |= dict.fromkeys([*others, home])
         return tuple(found)
 
@@ -165,5 +166,6 @@ class ClusterQueues:
 
     def _marks(self, names: list[str]) -> Marks:
         """Hash the names that are assigned to other clusters, or all names while `--clusters` files differ."""
-        is_all, clusters = not self._have_same_file(), self._clusters
-        return frozenset([mark_of(name) for name in names if is_all or clusters.of_queue(name) != clusters.own])
+        if self._have_same_file():
+            names = [name for name in names if self._clusters.of_queue(name) != self._clusters.own]
+        return frozenset(map(mark_of, names))

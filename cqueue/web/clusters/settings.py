@@ -70,7 +70,8 @@ def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue | S
         Unavailable: the home of a queue does not show its settings, and this cluster has no copy yet.
         Problem: this cluster cannot store the settings.
     """
-    is_outbox = any(new.type == _MARKER and new.options and new.options.depends_on for new in operation.new_jobs)
+    markers = [new for new in operation.new_jobs if new.type == _MARKER]
+    is_outbox = any(new.options and new.options.depends_on for new in markers)
     names = foreign_queues(operation, forwarder.clusters)
     if is_outbox:
         copy_what_works(forwarder, environ, names)

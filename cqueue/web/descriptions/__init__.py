@@ -92,7 +92,8 @@ class Descriptions:
 
     def of_field(self, owner: str, field: str, of_type: str, in_docstring: str | None = None) -> str:
         """The description of a field or parameter. `owner` is the name of its schema or route."""
-        text = self._entry(owner, field) or in_docstring or self._entry("*", field) or of_type
+        specific = self._entry(owner, field) or in_docstring
+        text = specific or self._entry("*", field) or of_type
         if text.startswith("+"):
             text = f"{of_type} {text[1:]}"
         return _as_sentence(text)

@@ -49,7 +49,11 @@ def candidates(jobs: Iterable[FailedJob]) -> dict[QueueAndType, list[FailedJob]]
     for job in jobs:
         if job.attempts and (job.is_dead or not 0 < job.lost_leases < LOST_LEASES_MIN):
             by_type[job.queue, job.type].append(job)
-    return {key: some for key, some in by_type.items() if _are_too_many(len(some), 0) or _has_scheduled(some)}
+    return {key: some for key, some in by_type.items() if _may_be_broken(some)}
+
+
+def _may_be_broken(failing: list[FailedJob]) -> bool:
+    return _are_too_many(len(failing), 0) or _has_scheduled(failing)
 
 
 def with_replaced_attempts(jobs: list[FailedJob], hour: FiguresFound) -> list[FailedJob]:
@@ -59,7 +63,8 @@ def with_replaced_attempts(jobs: list[FailedJob], hour: FiguresFound) -> list[Fa
         return jobs
     numbers = {number for number, queue, kind in hour.names if (queue, kind) == (job.queue, job.type)}
     newest_first = sorted(hour.periods, key=lambda period: -period.number)
-    minutes = (figures for period in newest_first for number, figures in period.figures() if number in numbers)
+    numbered = (each for period in newest_first for each in period.figures())
+    minutes = (figures for number, figures in numbered if number in numbers)
     without_success = list(takewhile(lambda figures: not figures.concluded, minutes))
     if sum(figures.enqueued for figures in without_success) <= 1:
         return jobs
@@ -92,7 +97,9 @@ def with_sleepers(periods: dict[int, int], sleepers: list[Job]) -> dict[int, int
     Scheduled jobs are left out: each new one would end its schedule's row of failures, only to fail after its sleep.
     """
     times_ms = [job.created_ms for job in sleepers if not job.with_details().slot_ms]
-    counts = Counter([next(start_ms for start_ms in periods if start_ms <= at_ms) for at_ms in times_ms])
+    counts: Counter[int] = Counter()
+    for at_ms in times_ms:
+        counts[next(start_ms for start_ms in periods if start_ms <= at_ms)] += 1
     return {start_ms: jobs + counts[start_ms] for start_ms, jobs in periods.items()}
 
 
@@ -108,8 +115,10 @@ def judge(jobs: list[FailedJob], periods: dict[int, int], now_ms: int) -> Broken
         concluded += of_period
         since_failure += of_period
         is_bad_period = len(failed) - before > FAILING_RATIO * of_period
-        is_healed = not is_in_a_row and broken is None and all(job.is_of_schedule for job in failed)
-        if is_bad_period and not is_healed and _are_too_many(len(failed), concluded) and _is_current(failed, now_ms):
+        may_be_healed = not is_in_a_row and broken is None
+        is_healed = may_be_healed and all(job.is_of_schedule for job in failed)
+        is_suspect = is_bad_period and not is_healed
+        if is_suspect and _are_too_many(len(failed), concluded) and _is_current(failed, now_ms):
             broken, since_failure = Broken(failed.copy(), concluded), 0
         elif len(failed) > before and is_in_a_row and _fails_its_schedule(failed):
             broken = Broken([job for job in failed if job.is_of_schedule], concluded)

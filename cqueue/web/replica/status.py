@@ -97,19 +97,22 @@ class StatusReader:
         states, at_ms = diagnosis.queues, diagnosis.now_ms
         failing = _failing(replica, environ, statistics.candidates(diagnosis, found.erred), diagnosis)
         by_queue: defaultdict[str, list[statistics.FailedJob]] = defaultdict(list)
-        for job in found.erred if failing else ():
-            by_queue[job.queue].append(job)
+        if failing:
+            for job in found.erred:
+                by_queue[job.queue].append(job)
         answers = [_failing_answer(each, found._replace(jobs=by_queue[each.queue])) for each in failing]
         if not _reads_jobs(caller):
             answers = [_without_causes(each) for each in answers]
         broken = _broken_types(replica, environ, found, diagnosis)
+        failing_queues = {each.queue for each in failing}
+        dead_letters = sum([job.is_dead_letter for job in found.jobs])
         report = statistics.StatusAnswer(
             tuple(answers),
-            tuple(_attention(states, found, {each.queue for each in failing}, at_ms)),
+            tuple(_attention(states, found, failing_queues, at_ms)),
             len(states),
             _near_limits(node.capacity, replica.query(environ, decode_quotas, ListQuotas(), STALE)[0], states),
             _refused(node, caller),
-            dead_letters=sum([job.is_dead_letter for job in found.jobs]),
+            dead_letters=dead_letters,
             is_partial=not found.is_all,
             dead=sum([each.dead for each in states]),
             dead_kept_until=_first_deletion(states),
@@ -177,6 +180,11 @@ def _of_members(node: NodeStatus, caller: Principal) -> StatusReport:
     return with_problems(statistics.StatusAnswer((), (), 0, is_partial=True), problems)
 
 
+def _findings_of_workers(node: NodeStatus, caller: Principal) -> list[Finding]:
+    known = [each for each in node.of_workers if each.code in KINDS]
+    return [each for each in known if caller.has_queue(each.subject)]
+
+
 def _problems(
     report: StatusReport, node: NodeStatus, caller: Principal, diagnosis: Diagnosis, found: statistics.FailedJobs
 ) -> list[StatusProblem]:
@@ -184,8 +192,7 @@ def _problems(
     report = msgspec.json.decode(statistics.encode(report), type=StatusReport)
     report = replace(report, refused=None) if node.refused_by_queue else report
     problems = list(problems_in(report, _time(diagnosis.now_ms), EMPTY_JOB_BYTES))
-    of_workers = [each for each in node.of_workers if each.code in KINDS and caller.has_queue(each.subject)]
-    findings = [*diagnosis.findings, *of_workers]
+    findings = [*diagnosis.findings, *_findings_of_workers(node, caller)]
     full = tuple([each.subject for each in problems if each.code in {"quota_full", "queue_full"}])
     for queue, refusal in node.refused_by_queue.items():
         if caller.has_queue(queue) and not reaches(full, queue):
@@ -201,7 +208,9 @@ def _problems(
     for queue, job in {job.queue: job for job in found.jobs if job.cleanup_id and job.is_dead}.items():
         error = job.error if _reads_jobs(caller) else None
         problems.append(problem("cleanup_dead", queue, _time(job.at_ms), job_id=job.cleanup_id, error=error))
-    return _with_types_joined([each for each in problems if caller.queues is None or each.code != "limit_near"])
+    if caller.queues is not None:
+        problems = [each for each in problems if each.code != "limit_near"]
+    return _with_types_joined(problems)
 
 
 def _useful_max_bytes(node: NodeStatus) -> int:
@@ -236,7 +245,8 @@ def _with_share_of_errors(found: StatusProblem, limits: tuple[NearLimit, ...], d
         of_cluster = near.limit == "bytes" and (found.scope, found.subject) == ("limit", "bytes")
         is_refusal = near.limit == "bytes" and found.code == "jobs_refused"
         if of_quota or of_cluster or is_refusal:
-            taken = [size for queue, size in diagnosis.error_bytes.items() if reaches((near.pattern or "*",), queue)]
+            patterns = (near.pattern or "*",)
+            taken = [size for queue, size in diagnosis.error_bytes.items() if reaches(patterns, queue)]
             return with_stored_errors(found, sum(taken), near.used)
     return found
 
@@ -357,9 +367,17 @@ def _near_limits(
 
 def _with_largest(near: NearLimit, states: list[QueueHealth]) -> NearLimit:
     """Add to a limit on memory which of the caller's queues, `states`, take the most of it."""
-    taken = Counter({each.queue: each.bytes for each in states if reaches((near.pattern or "*",), each.queue)})
+    patterns = (near.pattern or "*",)
+    taken = Counter({each.queue: each.bytes for each in states if reaches(patterns, each.queue)})
     largest = dict((+taken).most_common(LARGEST_SHOWN)) if near.limit in {"bytes", "memory", "quota"} else None
-    return statistics.NearLimitAnswer(near.limit, near.used, near.allowed, None, near.pattern, largest or None)
+    return statistics.NearLimitAnswer(
+        limit=near.limit,
+        used=near.used,
+        allowed=near.allowed,
+        cluster=None,
+        pattern=near.pattern,
+        largest=largest or None,
+    )
 
 
 def _failing(

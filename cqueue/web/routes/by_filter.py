@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -137,15 +138,19 @@ def _pages(replica: ReplicaClient, environ: Environ, query: ListJobs, searches: 
 
 def _counts_of(operation: ById, found: list[Outcome]) -> FilteredAnswer:
     done = [outcome for outcome in found if isinstance(outcome, Done)]
+    codes = [each.code for each in found if isinstance(each, Refusal)]
+    refused = Counter([code for code in codes if code not in GONE])
+    kept_answers = Counter([name for outcome in done for name in outcome.kept_answers])
+    receivers = sum([not outcome.is_unread for outcome in done])
     return FilteredAnswer(
         len(done),
         done=False,
-        refused=Counter([each.code for each in found if isinstance(each, Refusal) and each.code not in GONE]),
-        cancelled_dependents=sum([outcome.dependents for outcome in done]),
-        skipped_children=sum([outcome.skipped for outcome in done]),
-        repeated_answers=sum([outcome.repeated for outcome in done]),
-        kept_answers=Counter([name for outcome in done for name in outcome.kept_answers]),
-        receivers=sum([not outcome.is_unread for outcome in done]) if isinstance(operation, AnswerStep) else UNSET,
+        refused=refused,
+        cancelled_dependents=sum(map(attrgetter("dependents"), done)),
+        skipped_children=sum(map(attrgetter("skipped"), done)),
+        repeated_answers=sum(map(attrgetter("repeated"), done)),
+        kept_answers=kept_answers,
+        receivers=receivers if isinstance(operation, AnswerStep) else UNSET,
     )
 
 

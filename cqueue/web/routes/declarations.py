@@ -64,15 +64,10 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
         found, following, index = _page(replica, environ, given)
         # Another cluster may have left a copy of a queue's settings here. Only quotas have no home.
         router = None if given.kind == "quotas" else replica.router
-        own = {
-            name: declaration
-            for name, declaration in found.items()
-            if not declarations.owner_of(declaration)
-            and (
-                router is None
-                or router.clusters.of_queue(_placed_by(given.kind, name, declaration)) == router.clusters.own
-            )
-        }
+        own = {name: each for name, each in found.items() if not declarations.owner_of(each)}
+        if router is not None:
+            homes = {name: router.clusters.of_queue(_placed_by(given.kind, name, each)) for name, each in own.items()}
+            own = {name: each for name, each in own.items() if homes[name] == router.clusters.own}
         answer = declarations.DeclarationsAnswer(own, parameters.cursor_of(following))
         return Answer(200, msgspec.json.encode(answer), index)
 

@@ -160,7 +160,9 @@ def _log(replica: ReplicaClient, operation: Erase | Update, *, is_first: bool) -
 
 
 def _named_tasks(query: ListJobs | None) -> Iterable[str]:
-    return [query.tags["task_id"]] if query is not None and query.tags and "task_id" in query.tags else []
+    if query is None or not query.tags:
+        return []
+    return [query.tags["task_id"]] if "task_id" in query.tags else []
 
 
 def _search(replica: ReplicaClient, environ: Environ, query: ListJobs, time_s: float) -> tuple[list[int], int | None]:
@@ -179,8 +181,9 @@ def _in_all_clusters(router: Router, body: EraseBody, environ: Environ) -> Answe
     """Ask the clusters in the order of their job ids, until one has more jobs to search."""
     by_name, total = router.clusters.by_name, Erased(complete=True)
     first = by_name[router.clusters.of_job(body.after)].number if body.after else 0
+    ids = body.ids or ()
     for position, name in enumerate(sorted(by_name, key=lambda name: by_name[name].number)):
-        own_ids = [job_id for job_id in body.ids or () if router.clusters.of_job(job_id) == name]
+        own_ids = [job_id for job_id in ids if router.clusters.of_job(job_id) == name]
         is_searched = by_name[name].number < first or (body.ids is not UNSET and not own_ids)
         part = EraseBody(check=True) if is_searched else structs.replace(body, ids=own_ids or UNSET)
         answer = None

@@ -158,16 +158,16 @@ def _take_text(followed: Followed) -> bytes:
 
 def _answer(changed: Changed) -> EventAnswer:
     return EventAnswer(
-        changed.event,
-        changed.id,
-        changed.status,
-        changed.queue,
-        changed.type,
-        time_text(changed.at_ms),
-        changed.attempt,
-        changed.lease_token,
-        changed.consumer,
-        changed.error,
+        event=changed.event,
+        id=changed.id,
+        status=changed.status,
+        queue=changed.queue,
+        type=changed.type,
+        at=time_text(changed.at_ms),
+        attempt=changed.attempt,
+        lease_token=changed.lease_token,
+        consumer=changed.consumer,
+        error=changed.error,
     )
 
 

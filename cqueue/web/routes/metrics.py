@@ -135,18 +135,25 @@ def _queues(replica: ReplicaClient, environ: Environ, labels_max: int) -> list[Q
 
 def _together(one: QueueState, other: QueueState) -> QueueState:
     """Combine two queues into one. It counts as paused, or as failing to push, if one of them does."""
+    counts = {status: jobs + other.counts[status] for status, jobs in one.counts.items()}
+    totals = {event: one.totals.get(event, 0) + other.totals.get(event, 0) for event in one.totals | other.totals}
+    ready_ms = min(filter(None, (one.ready_ms, other.ready_ms)), default=0)
     return structs.replace(
         one,
         settings=other.settings if other.settings.paused else one.settings,
-        counts={status: jobs + other.counts[status] for status, jobs in one.counts.items()},
-        totals={event: one.totals.get(event, 0) + other.totals.get(event, 0) for event in one.totals | other.totals},
+        counts=counts,
+        totals=totals,
         push=other.push if _is_failing(other) else one.push,
-        ready_ms=min(one.ready_ms or other.ready_ms, other.ready_ms or one.ready_ms),
+        ready_ms=ready_ms,
         now_ms=max(one.now_ms, other.now_ms),
         bytes=one.bytes + other.bytes,
         runnable=one.runnable + other.runnable,
         parked=one.parked + other.parked,
     )
+
+
+def _has_depth_limit(state: QueueState) -> bool:
+    return state.settings.max_depth > 0 and state.queue != OTHER
 
 
 def _of_queues(states: list[QueueState]) -> Iterator[Simple]:
@@ -158,7 +165,7 @@ def _of_queues(states: list[QueueState]) -> Iterator[Simple]:
     yield "cqueue_queue_runnable_jobs", (((each.queue,), each.runnable) for each in states)
     yield "cqueue_queue_parked_jobs", (((each.queue,), each.parked) for each in states)
     yield "cqueue_queue_bytes", (((each.queue,), each.bytes) for each in states)
-    limited = [each for each in states if each.settings.max_depth and each.queue != OTHER]
+    limited = filter(_has_depth_limit, states)
     yield "cqueue_queue_depth_allowed", [((each.queue,), each.settings.max_depth) for each in limited]
     yield "cqueue_queue_paused", (((each.queue,), int(each.settings.paused)) for each in states)
     yield "cqueue_queue_push_failing", (((each.queue,), int(_is_failing(each))) for each in states)
@@ -200,7 +207,8 @@ def _of_problems(reader: StatusReader, environ: Environ, status: NodeStatus, que
     found = reader.read(environ, STALE)[0].problems if status.leader else member_findings(status, principal_of(environ))
     counts = Counter([each.code for each in found])
     yield "cqueue_problems", [((code, kind.severity), counts[code]) for code, kind in KINDS.items()]
-    of_queues = [each for each in found if KINDS[each.code].scope == "queue" and each.subject]
+    with_subject = [each for each in found if each.subject]
+    of_queues = [each for each in with_subject if KINDS[each.code].scope == "queue"]
     by_queue = Counter([(each.subject if each.subject in queues else OTHER, each.code) for each in of_queues])
     yield "cqueue_queue_problems", [((*key, KINDS[key[1]].severity), count) for key, count in by_queue.items()]
 
@@ -247,9 +255,8 @@ def _histograms(tally: Tally, patterns: Reach | None) -> Iterator[Histograms]:
         if metric.kind == "histogram":
             found = {given: Histogram.of(name) for given in metric.known} | _of(name, tally.histograms)
             if patterns is not None and "queue" in metric.labels:
-                found = {
-                    given: one for given, one in found.items() if given[0] != OTHER and reaches(patterns, given[0])
-                }
+                named = {given: one for given, one in found.items() if given[0] != OTHER}
+                found = {given: one for given, one in named.items() if reaches(patterns, given[0])}
             yield name, sorted(found.items())
 
 

@@ -294,4 +294,12 @@ class Application(Flask):
         """Match routes on the path only. The client controls the Host header, so it is not used."""
         if request is None:
             return None
-        return MapAdapter(self.url_map, "", "/", "", "http", request.path, request.method)
+        return MapAdapter(
+            self.url_map,
+            server_name="",
+            script_name="/",
+            subdomain="",
+            url_scheme="http",
+            path_info=request.path,
+            default_method=request.method,
+        )

@@ -93,7 +93,7 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
         reach = principal_of(environ).queues
         survey = decode_survey(replica.ask(WAITS, encode(given.type))[0])
         waits = [wait for wait in survey.waits if reaches(reach, wait[1])]
-        workers = [each for each in survey.workers if all(reaches(reach, queue) for queue in each.queues)]
+        workers = [each for each in survey.workers if all(map(partial(reaches, reach), each.queues))]
         return Answer(200, statistics.consumers_json(found.consumers, waits, workers, now_ms() // 1000 * 1000), index)
 
 

@@ -76,7 +76,9 @@ def load_of(environ: dict[str, Any], key: str | None = None, ended: int = 0) -> 
     if not re.fullmatch("[0-9]{1,15}", sequence):
         raise Refused("the header Consumer-Sequence must be an integer of up to 15 digits")
     worker = f"{principal_of(environ).identity}.{match[1]}"
-    return ipc.Load(worker, int(match[2]), int(match[3]), key, ended, int(sequence))
+    return ipc.Load(
+        worker=worker, busy=int(match[2]), slots=int(match[3]), key=key, ended=ended, sequence=int(sequence)
+    )
 
 
 def read(environ: dict[str, Any], body: CheckInBody) -> ipc.CheckIn:
@@ -86,7 +88,15 @@ def read(environ: dict[str, Any], body: CheckInBody) -> ipc.CheckIn:
     left_out = {kind: each for kind, each in body.left_out.items() if _may_be_type(kind)}
     waiting = [(each.queue, each.type) for each in body.waiting]
     located = [ipc.Located(it.id, it.lease_token, fields.ms(it.held_seconds), it.frames) for it in body.jobs]
-    return ipc.CheckIn(load_of(environ), wanted, health, waiting, principal_of(environ).queues, left_out, located)
+    return ipc.CheckIn(
+        load=load_of(environ),
+        wanted=wanted,
+        health=health,
+        waiting=waiting,
+        scope=principal_of(environ).queues,
+        left_out=left_out,
+        located=located,
+    )
 
 
 def _may_be_type(name: str) -> bool:

@@ -141,7 +141,8 @@ def _shown(settings: QueueSettings) -> Declaration:
 
 
 def _changed(values: Declaration, before: Declaration) -> Declaration:
-    return {name: value for name, value in values.items() if value is not None and value != before.get(name)}
+    given = {name: value for name, value in values.items() if value is not None}
+    return {name: value for name, value in given.items() if value != before.get(name)}
 
 
 _QUEUE_DEFAULTS: Final = _shown(DEFAULTS)

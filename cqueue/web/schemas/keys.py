@@ -57,7 +57,18 @@ def keys_json(found: KeysFound) -> bytes:
 def _key(row: KeyState, now_ms: int) -> models.Key:
     kinds = tuple(compress(_KINDS, (row.is_limit_key, row.is_fairness_key)))
     age_s = fields.shown_seconds(now_ms - row.ready_ms) if row.ready_ms else None
-    return KeyAnswer(row.key, kinds, row.in_progress, row.queued, row.failing, age_s, *_shown(row.override))
+    is_paused, most, rate = _shown(row.override)
+    return KeyAnswer(
+        key=row.key,
+        kinds=kinds,
+        in_progress=row.in_progress,
+        queued=row.queued,
+        failing=row.failing,
+        oldest_age_seconds=age_s,
+        paused=is_paused,
+        max_in_progress=most,
+        rate_per_second=rate,
+    )
 
 
 def _shown(override: KeyOverride) -> tuple[bool, int | None, float | None]:

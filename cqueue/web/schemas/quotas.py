@@ -65,7 +65,8 @@ def _warnings(found: Quotas, quota: QuotaState) -> Iterator[str]:
 
 def _others(patterns: list[str], pattern: str) -> tuple[str, ...]:
     """The other patterns that may cover `pattern`: those whose fixed beginning it shares."""
-    return tuple([each for each in patterns if each != pattern and pattern.startswith(each.partition("*")[0])])
+    others = [each for each in patterns if each != pattern]
+    return tuple([each for each in others if pattern.startswith(each.partition("*")[0])])
 
 
 def _with_margin(max_bytes: int) -> int:

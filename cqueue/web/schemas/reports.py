@@ -208,7 +208,17 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
     error = None if body.error is UNSET else tail(body.error, constants.ERROR_CHARS_MAX)
     waits = _waits(body.waits, f"{place(position, array)}/waits") if body.waits else ()
     run_ms, used = _run_ms(body), _used(body)
-    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, run_ms, used, waits, body.failures)
+    return FailedAttempt(
+        id=job_id,
+        lease_token=_token(body),
+        error=error,
+        retryable=body.retryable,
+        retry_in_ms=retry_in_ms,
+        run_ms=run_ms,
+        used=used,
+        waits=waits,
+        failures=body.failures,
+    )
 
 
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
@@ -298,7 +308,7 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     log = () if body.log is UNSET else tuple([line[: constants.LOG_LINE_CHARS_MAX] for line in body.log])
     pointer = place(position, array)
     has_steps = body.steps is not UNSET or body.step_errors is not UNSET
-    steps = _steps(body, pointer) if has_steps else ((), None)
+    steps, errors = _steps(body, pointer) if has_steps else ((), None)
     output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
     number = body.output_number or 0
     defaults = _defaults(body.defaults, pointer) if body.defaults else None
@@ -306,20 +316,21 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     for at, step in enumerate(body.running_steps or ()):
         fields.check_printable(step.name, f"{pointer}/running_steps/{at}/name")
     return Report(
-        job_id,
-        _token(body),
-        percent,
-        note,
-        log,
-        *steps,
-        output,
-        number,
-        _used(body),
-        defaults,
-        read,
-        _times(body.step_times),
-        _times(body.running_steps),
-        body.tries_are_attempts,
+        id=job_id,
+        lease_token=_token(body),
+        percent=percent,
+        note=note,
+        log=log,
+        steps=steps,
+        step_errors=errors,
+        output=output,
+        output_number=number,
+        used=_used(body),
+        defaults=defaults,
+        answers_read=read,
+        step_times=_times(body.step_times),
+        running_steps=_times(body.running_steps),
+        tries_are_attempts=body.tries_are_attempts,
     )
 
 
@@ -333,7 +344,7 @@ def _defaults(body: DefaultsBody, pointer: str) -> Options:
         return fields.backoff_of(given, f"{pointer}/defaults/{name}") if given else None
 
     return Options(
-        max_attempts=body.max_attempts or 0,
+        max_attempts=fields.given_or(body.max_attempts, 0),
         backoff=backoff("backoff"),
         on_failure=fields.check_printable(body.on_failure, f"{pointer}/defaults/on_failure") if body.on_failure else "",
         cleanup_max_attempts=body.cleanup_max_attempts or 0,

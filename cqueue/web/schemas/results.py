@@ -57,6 +57,7 @@ def query_of(body: ResultsBody) -> ListJobs:
 
 def page_json(page: Page) -> bytes:
     """Encode the page that the query of `query_of` has found."""
-    concluded = [ConcludedAnswer(job.id, Raw(job.result or b"null")) for job in page.jobs if job.status == CONCLUDED]
+    jobs = [job for job in page.jobs if job.status == CONCLUDED]
+    concluded = [ConcludedAnswer(job.id, Raw(job.result or b"null")) for job in jobs]
     unfinished = [job.id for job in page.jobs if job.status != CONCLUDED]
     return _encode(ResultPageAnswer(concluded, unfinished, parameters.cursor_of(page.next)))

@@ -155,19 +155,23 @@ def schedule_answer(schedule: Schedule, next_max: int) -> models.Schedule:
     """A schedule for a response, with its next `next_max` slots."""
     settings = schedule.settings
     rule, missed_max = settings.rule, settings.missed_max
+    job = {name: value for name, value in enqueue.template_fields(settings.job).items() if value is not None}
+    every_s = fields.shown_seconds(rule.every_ms) if rule.every_ms else None
+    missed_limit = missed_max if missed_max > 1 else None
+    last = LastAnswer(schedule.last_id, time_if(schedule.last_ms)) if schedule.last_id else None
     return ScheduleAnswer(
-        schedule.name,
-        schedule.paused,
-        {name: value for name, value in enqueue.template_fields(settings.job).items() if value is not None},
-        _MISSED[min(missed_max, 2)],
-        settings.overlap,
-        tuple(map(shown_time, _next_slots(schedule, next_max))),
-        rule.cron or None,
-        rule.zone or None,
-        fields.shown_seconds(rule.every_ms) if rule.every_ms else None,
-        missed_max if missed_max > 1 else None,
-        LastAnswer(schedule.last_id, time_if(schedule.last_ms)) if schedule.last_id else None,
-        _skipped(schedule),
+        name=schedule.name,
+        paused=schedule.paused,
+        job=job,
+        missed=_MISSED[min(missed_max, 2)],
+        overlap=settings.overlap,
+        next=tuple(map(shown_time, _next_slots(schedule, next_max))),
+        cron=rule.cron or None,
+        time_zone=rule.zone or None,
+        every_seconds=every_s,
+        missed_max=missed_limit,
+        last=last,
+        skipped=_skipped(schedule),
     )
 
 

@@ -191,12 +191,12 @@ def _trend(trend: Trend | None) -> models.Trend | None:
     if trend is None:
         return None
     return TrendAnswer(
-        tuple(trend.concluded),
-        tuple(trend.failed),
-        tuple(map(shown_seconds, trend.run_ms)),
-        tuple(trend.step_tries),
-        tuple(trend.failed_jobs),
-        tuple(map(shown_seconds, trend.total_run_ms)),
+        concluded=tuple(trend.concluded),
+        failed=tuple(trend.failed),
+        run_seconds=tuple(map(shown_seconds, trend.run_ms)),
+        step_tries=tuple(trend.step_tries),
+        failed_jobs=tuple(trend.failed_jobs),
+        total_run_seconds=tuple(map(shown_seconds, trend.total_run_ms)),
     )
 
 
@@ -220,20 +220,24 @@ def failures_json(failures: list[FailureGroup], cursor: str | None, found: Faile
     """One page of failures. found: the jobs whose last attempt failed, if requested."""
     erred = by_failure(found.erred if found else ())
     current = by_failure(found.jobs if found else ())
+
+    def failed_now(jobs: Mapping[str, list[FailedJob]], group: FailureGroup) -> Any:
+        return found and _failed_now(found, jobs.get(group.id, []), now_ms)
+
     answers = [
         FailureAnswer(
-            group.id,
-            group.type,
-            group.error,
-            group.attempts,
-            group.dead,
-            shown_time(group.first_ms),
-            shown_time(group.last_ms),
-            tuple(group.queues),
-            tuple(group.jobs),
-            found and _failed_now(found, erred.get(group.id, []), now_ms),
-            found and _failed_now(found, current.get(group.id, []), now_ms),
-            group.step_tries,
+            id=group.id,
+            type=group.type,
+            error=group.error,
+            attempts=group.attempts,
+            dead=group.dead,
+            first_at=shown_time(group.first_ms),
+            last_at=shown_time(group.last_ms),
+            queues=tuple(group.queues),
+            jobs=tuple(group.jobs),
+            now=failed_now(erred, group),
+            current=failed_now(current, group),
+            step_tries=group.step_tries,
         )
         for group in failures
     ]
@@ -254,8 +258,10 @@ def _failed_now(found: FailedJobs, jobs: list[FailedJob], now_ms: int) -> models
 
 def shared(found: FailedJobs, jobs: list[FailedJob]) -> dict[str, dict[str, int]]:
     """Return the response fields `tags` and `consumers`: those that set these failed jobs apart, with job counts."""
-    traits = found.shared(jobs)
-    return {f"{kind}s": {name: count for (one, name), count in traits.items() if one == kind} for kind in KINDS}
+    by_kind: dict[str, dict[str, int]] = {f"{kind}s": {} for kind in KINDS}
+    for (kind, name), count in found.shared(jobs).items():
+        by_kind[f"{kind}s"][name] = count
+    return by_kind
 
 
 KINDS: Final = ("tag", "consumer")
@@ -273,24 +279,32 @@ def consumers_json(consumers: list[ConsumerState], waits: Waits, workers: list[S
     for worker in workers:
         named.setdefault(worker.consumer, []).append(worker)
     known = {state.name for state in consumers}
-    new = [ConsumerState(name, [], 0, 0, 0, 0, 0) for name in waits_in if name not in known]
+    new = [
+        ConsumerState(name=name, queues=[], in_progress=0, since_ms=0, concluded=0, failed=0, seen_ms=0)
+        for name in waits_in
+        if name not in known
+    ]
     found = sorted([*consumers, *new], key=lambda state: (not state.in_progress, state.name not in waits_in))
     answers = [_consumer(state, waits_in.get(state.name, ()), named.get(state.name, ()), at_ms) for state in found]
     return encode(ConsumersAnswer(tuple(answers)))
 
 
 def _consumer(state: ConsumerState, waits_in: Sequence[str], workers: Sequence[Slots], at_ms: int) -> models.Consumer:
+    slots = busy = None
+    if workers:
+        slots = sum(each.slots for each in workers)
+        busy = sum(each.busy for each in workers)
     return ConsumerAnswer(
-        state.name,
-        state.in_progress,
-        state.concluded,
-        state.failed,
-        shown_time(at_ms if waits_in else state.seen_ms),
-        tuple(state.queues),
-        shown_time(state.since_ms) if state.in_progress else None,
-        tuple(waits_in),
-        sum(each.slots for each in workers) if workers else None,
-        sum(each.busy for each in workers) if workers else None,
+        name=state.name,
+        in_progress=state.in_progress,
+        concluded=state.concluded,
+        failed=state.failed,
+        last_seen_at=shown_time(at_ms if waits_in else state.seen_ms),
+        queues=tuple(state.queues),
+        since=shown_time(state.since_ms) if state.in_progress else None,
+        waits_in=tuple(waits_in),
+        slots=slots,
+        busy=busy,
     )
 
 
@@ -350,7 +364,8 @@ def failing(queue: str, minutes: Ended, now_ms: int) -> Failing | None:
     failed, ended = (sum(column) for column in zip(*counted, strict=True))
     if failed < max(1, FAILING_RATIO * ended):
         return None
-    newest = max([minute for minute, (some, _) in minutes.items() if some and minute <= now])
+    with_failures = [minute for minute, (some, _) in minutes.items() if some]
+    newest = max([minute for minute in with_failures if minute <= now])
     since = _start(minutes, newest, QUIET_MINUTES)
     over_ms = now_ms - max(min(first, last), since) * MINUTE_MS
     return Failing(queue, since * MINUTE_MS, failed, ended, max(over_ms, OVER_MS_MIN))
@@ -394,7 +409,8 @@ def died_lately(jobs: Iterable[FailedJob], now_ms: int) -> dict[str, list[Failed
 def candidates(diagnosis: Diagnosis, jobs: Iterable[FailedJob]) -> set[str]:
     """Return the queues that may be failing. Only these are checked against the last hour's statistics."""
     lately_ms, queues = diagnosis.now_ms - (QUIET_MINUTES + 1) * MINUTE_MS, diagnosis.queues
-    names = {each.queue for each in queues if each.failed} | {job.queue for job in jobs if job.at_ms > lately_ms}
+    names = {each.queue for each in queues if each.failed}
+    names |= {job.queue for job in jobs if job.at_ms > lately_ms}
     if diagnosis.minute == diagnosis.now_ms // MINUTE_MS:
         names -= {each.queue for each in queues if each.failed < FAILING_RATIO * (each.failed + each.concluded)}
     return names
@@ -442,18 +458,26 @@ def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> models.Stat
         found = [replace(each, cluster=name) for name, report in known.items() for each in getattr(report, part)]
         return [kind(**asdict(each)) for each in found]
 
+    failing = sorted(joined("failing", FailingAnswer), key=lambda each: -each.per_second)
+    attention = sorted(joined("attention", AttentionAnswer), key=lambda each: _place_of(each.reasons[0]))
+    limits = sorted(joined("limits", NearLimitAnswer), key=lambda each: each.allowed / (each.used or 1))
+    refused = next((report.refused for report in known.values() if report.refused), None)
+    covered = [CoveredClusterAnswer(name, None if name in known else str(reports[name])) for name in reports]
+    is_partial = any(report.is_partial for report in known.values())
+    kept_until = _earliest([report.dead_kept_until for report in known.values()])
+    notes = [f"{note} ({name})" for name, report in known.items() for note in report.notes]
     answer = StatusAnswer(
-        tuple(sorted(joined("failing", FailingAnswer), key=lambda each: -each.per_second)),
-        tuple(sorted(joined("attention", AttentionAnswer), key=lambda each: _place_of(each.reasons[0]))),
-        sum([report.total for report in known.values()]),
-        tuple(sorted(joined("limits", NearLimitAnswer), key=lambda each: each.allowed / (each.used or 1))),
-        next((report.refused for report in known.values() if report.refused), None),
-        tuple([CoveredClusterAnswer(name, None if name in known else str(reports[name])) for name in reports]),
-        next(iter(known.values())).dead_letters,
-        any(report.is_partial for report in known.values()),
+        failing=tuple(failing),
+        attention=tuple(attention),
+        total=sum([report.total for report in known.values()]),
+        limits=tuple(limits),
+        refused=refused,
+        clusters=tuple(covered),
+        dead_letters=next(iter(known.values())).dead_letters,
+        is_partial=is_partial,
         dead=sum([report.dead for report in known.values()]),
-        dead_kept_until=_earliest([report.dead_kept_until for report in known.values()]),
-        notes=tuple([f"{note} ({name})" for name, report in known.items() for note in report.notes]),
+        dead_kept_until=kept_until,
+        notes=tuple(notes),
     )
     now = datetime.now(UTC)
     problems = list(problems_in(models.StatusReport((), (), 0, clusters=answer.clusters), now))

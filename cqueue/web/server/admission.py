@@ -82,8 +82,10 @@ class Admission:
                 principal.check_role(route.name, spec.roles or frozenset())
             if principal.grants:  # saves most requests a call
                 environ[PRINCIPAL] = principal.acting_as(spec.roles or frozenset())
+        if self._limiter is None or is_open:
+            return
         # An SDK of SQS gives up after a few tries. A message that it could not delete is delivered again.
-        if self._limiter is not None and not is_open and not (spec.speaks_sqs and sqs.is_about_held_messages(environ)):
+        if not (spec.speaks_sqs and sqs.is_about_held_messages(environ)):
             self._limiter.check(environ, headers)
 
     def knows_caller(self, environ: Environ) -> bool:

@@ -118,6 +118,7 @@ def document(app: Application) -> dict[str, Any]:
     codes = sorted({code for call in calls.values() for code in _codes_of(call)})
     # Every set of errors that share a status in some call.
     shared = {name: codes for call in calls.values() for _, name, codes in _problems_of(call)}
+    responses = {name: _problem(codes) for name, codes in sorted(shared.items())}
     return {
         "openapi": OPENAPI_VERSION,
         "info": {
@@ -132,7 +133,7 @@ def document(app: Application) -> dict[str, Any]:
         "paths": paths,
         "components": {
             "schemas": schemas.components,
-            "responses": {name: _problem(codes) for name, codes in sorted(shared.items())},
+            "responses": responses,
             "examples": {code: _example(code) for code in codes},
             "securitySchemes": {_BEARER: {"type": "http", "scheme": "bearer"}},
         },
@@ -337,11 +338,11 @@ def _problems_of(call: RouteSpec) -> Iterator[tuple[int, str, list[str]]]:
 def _problem(codes: list[str]) -> dict[str, Any]:
     schema = {"$ref": _REF.format(name=ProblemBody.__name__), "properties": {"code": {"enum": codes}}}
     found = [_headers_of(code) for code in codes]
-    headers = {
-        name: header | {"required": all(name in each for each in found)}
-        for name, header in _PROBLEM_HEADERS.items()
-        if any(name in each for each in found)
-    }
+    headers = {}
+    for name, header in _PROBLEM_HEADERS.items():
+        has_header = [name in each for each in found]
+        if any(has_header):
+            headers[name] = header | {"required": all(has_header)}
     examples = {code: {"$ref": f"#/components/examples/{code}"} for code in codes}
     return {
         "description": "; ".join(KINDS[code].title for code in codes),

@@ -177,12 +177,12 @@ class KnownQueues:
             self._known.clear()
         label = partial(queue_attributes.label_of, settings)
         known = self._known[name] = KnownQueue(
-            name,
-            time.monotonic() + KNOWN_S,
-            settings.lease_ms,
-            settings.delay_ms,
-            settings.wait_ms,
-            settings.expires_in_ms,
+            name=name,
+            until_s=time.monotonic() + KNOWN_S,
+            lease_ms=settings.lease_ms,
+            delay_ms=settings.delay_ms,
+            wait_ms=settings.wait_ms,
+            retention_ms=settings.expires_in_ms,
             message_bytes_max=int(label("MaximumMessageSize")),
             is_fifo=name.endswith(FIFO),
             hashes_bodies=label("ContentBasedDeduplication") == "true",

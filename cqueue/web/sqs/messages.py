@@ -146,13 +146,10 @@ def send_messages(call: Call, given: _SendMessageBatch) -> BatchResult:
 
 
 def _answer_to(queue: KnownQueue, prepared: _Prepared, job_id: int) -> tuple[str, str, *tuple[str | UnsetType, ...]]:
-    return (
-        prepared.md5_of_body,
-        message_id_of(job_id),
-        attributes_md5(prepared.attributes) if prepared.attributes else UNSET,
-        attributes_md5(prepared.system_attributes) if prepared.system_attributes else UNSET,
-        sequence_number(job_id) if queue.is_fifo else UNSET,
-    )
+    attributes = attributes_md5(prepared.attributes) if prepared.attributes else UNSET
+    system_attributes = attributes_md5(prepared.system_attributes) if prepared.system_attributes else UNSET
+    number = sequence_number(job_id) if queue.is_fifo else UNSET
+    return prepared.md5_of_body, message_id_of(job_id), attributes, system_attributes, number
 
 
 def message_id_of(job_id: int) -> str:
@@ -212,13 +209,13 @@ def _options(queue: KnownQueue, new: NewMessage, attributes: dict[str, Attribute
     if new.message_deduplication_id is not None:
         raise errors.invalid(DEDUPLICATION_ID, new.message_deduplication_id, _OTHER_KIND)
     errors.check_range("DelaySeconds", delay_s, 0, DELAY_S_MAX)
-    if not attributes and group is None and (delay_s is None or delay_s * 1000 == queue.delay_ms):
+    has_usual_delay = delay_s is None or delay_s * 1000 == queue.delay_ms
+    if has_usual_delay and not attributes and group is None:
         return None
+    group_keys = None if group is None else GroupKeys(check_id(GROUP_ID, group))
+    run_at_ms = _AT_ONCE_MS if delay_s == 0 else 0
     return Options(
-        delay_ms=(delay_s or 0) * 1000,
-        run_at_ms=_AT_ONCE_MS if delay_s == 0 else 0,
-        group_keys=None if group is None else GroupKeys(check_id(GROUP_ID, group)),
-        attributes=attributes or None,
+        delay_ms=(delay_s or 0) * 1000, run_at_ms=run_at_ms, group_keys=group_keys, attributes=attributes or None
     )
 
 
@@ -310,7 +307,8 @@ def _bytes_in(text: str) -> bytes | None:
 
 def attributes_shown(attributes: Mapping[str, Attribute], wanted: Callable[[str], bool]) -> dict[str, Attribute]:
     """The attributes that a consumer gets, sorted by name."""
-    names = sorted(name for name in attributes if not name.startswith(SYSTEM_PREFIX) and wanted(name))
+    of_sender = [name for name in attributes if not name.startswith(SYSTEM_PREFIX)]
+    names = sorted(filter(wanted, of_sender))
     return {name: attributes[name] for name in names}
 
 

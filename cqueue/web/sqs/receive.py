@@ -121,7 +121,8 @@ def receive_message(call: Call, given: ReceiveMessage) -> Answer:
         pins: Pins = {}
         leased, _ = complete(replica.link, replica.dequeuing(operation, wait_ms, caller, pins))
         jobs = _drop_old(call, queue, leased)
-        if jobs or not leased or attempt_id or time.monotonic() > ends_s:
+        are_all_dropped = leased and not jobs
+        if not are_all_dropped or attempt_id or time.monotonic() > ends_s:
             break
     on_lost = None
     if not attempt_id:  # else the client can repeat the request and get the same messages
@@ -221,7 +222,9 @@ def _system_attributes(environ: Environ, job: Job, names: Container[str]) -> dic
         values[name] = "" if attribute is None else attribute.value
     if details.dead_letter_source:
         values["DeadLetterQueueSourceArn"] = arn_of(environ, details.dead_letter_source)
-    return {name: value for name, value in values.items() if value and ("All" in names or name in names)}
+    if "All" not in names:
+        values = {name: value for name, value in values.items() if name in names}
+    return {name: value for name, value in values.items() if value}
 
 
 def _first_received_ms(job: Job, details: Details) -> int:

@@ -15,7 +15,8 @@ def is_past_retention(job: Job, retention_ms: int) -> bool:
         return False
     changes = job.details.changes
     if job.details.receives_before:  # It was moved or redriven, and its period begins again with its first receive.
-        firsts_ms = [change.at_ms for change in changes if change.event == "hand_out" and change.attempt == 1]
+        receives = [change for change in changes if change.event == "hand_out"]
+        firsts_ms = [change.at_ms for change in receives if change.attempt == 1]
         since_ms = max(firsts_ms, default=job.started_ms)
     else:
         # A long history keeps the first lost lease, but not the first receive.

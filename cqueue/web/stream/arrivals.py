@@ -37,7 +37,8 @@ class Arrivals:
     @property
     def is_between_messages(self) -> bool:
         """Whether the next byte begins a message."""
-        return self._is_last and not (self._missing or self._head or self._kept)
+        has_begun = self._missing or self._head or self._kept
+        return self._is_last and not has_begun
 
     def add(self, data: bytes) -> list[Spooled]:
         """Add received data, and return all that the parser should get now."""

@@ -118,7 +118,9 @@ class Subscription:
 
     def fill(self) -> None:
         """Request as many jobs as the credit allows, unless a request is in flight or a retry is scheduled."""
-        if self._request_id is not None or self._ended or self._retry_timer is not None or self._link.draining:
+        if self._request_id is not None or self._retry_timer is not None:
+            return
+        if self._ended or self._link.draining:
             return
         free = 0 if self._buffer.is_full else self._free()
         if free > 0:
@@ -145,10 +147,11 @@ class Subscription:
             items: Sequence[operations.Conclusion | operations.FailedAttempt | operations.Held] = operation.jobs
             self._has_seen(items[-1].lease_token or 0)
             if isinstance(operation, operations.Release):  # a job that cannot wait for its step stays leased
-                items = [each for each in operation.jobs if not (each.wait_for or each.waits)]
-            self._ending[message] = {
-                each.id: held.pop(each.id) for each in items if each.id in held and held[each.id][0] == each.lease_token
-            }
+                items = [each for each in operation.jobs if not any((each.wait_for, each.waits))]
+            ending = self._ending[message] = {}
+            for each in items:
+                if each.id in held and held[each.id][0] == each.lease_token:
+                    ending[each.id] = held.pop(each.id)
 
     def _has_seen(self, token: int) -> None:
         """Record that the client has received all jobs up to the one with this lease token.
