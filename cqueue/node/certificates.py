@@ -57,6 +57,10 @@ def check_serves(files: TlsFiles, now: datetime) -> Chain:
     return check(files, now, (ExtendedKeyUsageOID.SERVER_AUTH,))
 
 
+def _issuers_of(issued: x509.Certificate, candidates: Iterable[x509.Certificate]) -> list[x509.Certificate]:
+    return [each for each in candidates if is_issued_by(issued, each)]
+
+
 def _needed(chain: Chain) -> list[x509.Certificate]:
     """The certificates that connections need: the endpoint's own, its issuers, and the CA of its peers.
 
@@ -64,14 +68,15 @@ def _needed(chain: Chain) -> list[x509.Certificate]:
     """
     path = [chain.own]
     while path[-1] not in chain.authorities:
-        issuers = [each for each in chain.authorities if is_issued_by(path[-1], each)]
-        issuers = issuers or [each for each in chain.between if each not in path and is_issued_by(path[-1], each)]
+        unused = [each for each in chain.between if each not in path]
+        issuers = _issuers_of(path[-1], chain.authorities) or _issuers_of(path[-1], unused)
         if not issuers:
             break
         path.append(max(issuers, key=_end_s))
     if chain.authorities and path[-1] not in chain.authorities:  # Clients of the HTTP port may have another CA.
         path.append(max(chain.authorities, key=_end_s))
-    below = [each for each in chain.authorities if each.subject != each.issuer and each.issuer == path[-1].subject]
+    intermediates = [each for each in chain.authorities if each.subject != each.issuer]
+    below = [each for each in intermediates if each.issuer == path[-1].subject]
     if below:  # The file also has the intermediate that signs the peers' certificates.
         path.append(max(below, key=_end_s))
     return path
