@@ -309,7 +309,8 @@ class Archiver:
         if damage:
             log.warning("archive_damaged", why=damage)
             return
-        replaced = [range(a, b) for a, b in pairwise(heads) if b <= first and heads[b].replaces(heads[a])]
+        older = filter(lambda pair: pair[1] <= first, pairwise(heads))
+        replaced = [range(a, b) for a, b in older if heads[b].replaces(heads[a])]
         _remove(folder, old, replaced)
 
 
@@ -321,7 +322,8 @@ def _has_paused_state(snapshot: Reader) -> bool:
 def _remove(folder: Folder, old: dict[Path, int], replaced: list[range]) -> None:
     """Delete the files `old`, {path: number}, but set those aside whose numbers are in one of the ranges `replaced`."""
     stale = [folder.file(number, OPEN) for path, number in old.items() if path.suffix == f".{LOG}"]
-    unneeded = [path for path, number in old.items() if not any(number in numbers for numbers in replaced)]
+    kept = {number for numbers in replaced for number in numbers}
+    unneeded = [path for path, number in old.items() if number not in kept]
     # Logs go first, since a subfolder needs space. Snapshots go last, so that the next archiver can complete the work.
     _delete([*filter(Path.exists, stale), *(path for path in unneeded if path.suffix != f".{SNAPSHOT}")])
     for numbers in replaced:

@@ -141,9 +141,11 @@ class Aftermath(Feed):
                 left_out = describe_left_out([entry, *remaining])
                 self.blind_spots.append(f"Log entry {entry.index} cannot be applied. {left_out}")
                 break
-            if is_later and machine.state.erased_index == entry.index:
+            if not is_later:
+                continue
+            if machine.state.erased_index == entry.index:
                 self._note_erased(islice(reversed(machine.state.erased_ids), constants.ERASED_JOBS_MAX))
-            for operation in operations_in(entry) if is_later else ():
+            for operation in operations_in(entry):
                 if isinstance(operation, AnswerStep):
                     for job in filter(None, map(machine.state.jobs.get, operation.ids)):
                         self._note_answers(job)
@@ -209,7 +211,9 @@ class Aftermath(Feed):
 
     def _note_steps(self, job: Job) -> None:
         restored = self._restored(job)
-        if restored is not None and (names := [name for name in steps_run_by(job) if name not in steps_of(restored)]):
+        if restored is None:
+            return
+        if names := [name for name in steps_run_by(job) if name not in steps_of(restored)]:
             self.steps_done.setdefault(job.id, {}).update(dict.fromkeys(names))
 
     def _note_restored(self, job: Job, restored: Job, *, is_purged: bool) -> None:
@@ -309,7 +313,9 @@ def _answers(found: Aftermath) -> Iterator[str]:
             commands.append(f"    {_answer_command(str(job_id), sent_as, value, options)}")
     children = {job: ancestor for job in found.answered if (ancestor := _restored_ancestor(found, job[0]))}
     for child, ancestor in sorted(children.items()):
-        for name, value in found.answered[child].items() if child[0] not in found.erased else ():
+        if child[0] in found.erased:
+            continue
+        for name, value in found.answered[child].items():
             undecided.append(f"  job {ancestor} starts a child anew that had got {_printable_json(value)} for {name!r}")
     if commands:
         yield "- Answers: repeat these answers, or their waits may time out:"
@@ -321,7 +327,8 @@ def _answers(found: Aftermath) -> Iterator[str]:
 
 
 def _answers_of_dropped(found: Aftermath, jobs: list[Identity]) -> Iterator[str]:
-    unfinished = [job for job in jobs if not found.dropped.get(job) and job[0] not in found.erased]
+    not_erased = [job for job in jobs if job[0] not in found.erased]
+    unfinished = [job for job in not_erased if not found.dropped.get(job)]
     if unfinished:
         yield "- Answers: these dropped jobs had got answers. If you add a job again, answer it under its new id:"
     for job_id, created_ms in unfinished:
@@ -366,10 +373,14 @@ def _printable_json(value: bytes) -> str:
     return "".join([each if each.isprintable() else json.dumps(each)[1:-1] for each in text])
 
 
+def _paused_later(found: Aftermath) -> list[str]:
+    return [name for name, settings in found.queues.items() if settings.paused]
+
+
 def _pauses(found: Aftermath) -> Iterator[str]:
     then = found.then
     paused = {name for name, queue in then.queues.items() if queue.settings.paused}
-    commands = [["pause", name] for name, settings in found.queues.items() if settings.paused and name not in paused]
+    commands = [["pause", name] for name in _paused_later(found) if name not in paused]
     for name, later in found.queues.items():
         restored = then.queues[name].settings if name in then.queues else DEFAULTS
         commands += [
@@ -397,7 +408,9 @@ def _settings(found: Aftermath) -> Iterator[str]:
             changed.append(f"queue {name}")
     for name in sorted({*found.schedules, *(each.name for each in then.schedules)}):
         before, after = then.schedules.get(name), found.schedules.get(name)
-        if before is None or after is None or before.settings != after.settings or before.paused > after.paused:
+        is_equal = before is not None and after is not None and before.settings == after.settings
+        was_resumed = before is not None and after is not None and before.paused > after.paused
+        if was_resumed or not is_equal:
             changed.append(f"schedule {name}")
     if changed:
         yield f"- Settings: later changes, resumes or deletions are undone for {', '.join(changed)}."
@@ -415,17 +428,27 @@ def _schedules(found: Aftermath) -> Iterator[str]:
 
 
 def _expiring_jobs(found: Aftermath, now_ms: int) -> Iterator[str]:
-    jobs = (job for job in found.then.jobs if job.details and job.details.has_expired(now_ms + _PAUSE_MS))
-    if ids := [job.id for job in jobs if job.status not in FINISHED and is_work(job) and job.id not in found.erased]:
+    ids = []
+    for job in found.then.jobs:
+        if not job.details or not job.details.has_expired(now_ms + _PAUSE_MS):
+            continue
+        if job.status not in FINISHED and is_work(job) and job.id not in found.erased:
+            ids.append(job.id)
+    if ids:
         yield (
             f"- May expire: the expiry of {counted(ids)} has passed, or is less than an hour away. To keep a job, "
             "run `cqueue update ID --expires-in-seconds N`."
         )
 
 
+def _running_jobs(found: Aftermath) -> dict[int, Job]:
+    leased = [job for job in found.then.jobs if job.status == IN_PROGRESS]
+    return {job.id: job for job in leased if job.id not in found.erased}
+
+
 def _repeated_jobs(found: Aftermath) -> Iterator[str]:
     state = found.then
-    running = {job.id: job for job in state.jobs if job.status == IN_PROGRESS and job.id not in found.erased}
+    running = _running_jobs(found)
     last = {job.id for job in running.values() if job.counted_attempts >= state.queues[job.queue].attempts_max(job)}
     succeeded, released = last & found.succeeded.keys(), last & found.released
     yield from _conclusions([found.succeeded[job_id] for job_id in sorted(succeeded)])

@@ -33,13 +33,13 @@ class JobFilter(Struct, frozen=True):
 
     def matches(self, job: Job) -> bool:
         """Whether the job passes all filters."""
-        return (
-            (not self.ids or job.id in self.ids)
-            and self.queue in {"", job.queue}
-            and (not self.statuses or job.status in self.statuses)
-            and (not self.types or job.type in self.types)
-            and self.tags.items() <= job.tags.items()
-        )
+        if self.ids and job.id not in self.ids:
+            return False
+        if self.statuses and job.status not in self.statuses:
+            return False
+        if self.types and job.type not in self.types:
+            return False
+        return self.queue in {"", job.queue} and self.tags.items() <= job.tags.items()
 
 
 def _line(data: bytes) -> bytes:

@@ -79,7 +79,9 @@ class Losses(Feed):
         if event == "purge" and self.replayed.erasing and self.replayed.erasing[0] == jobs[0].id:
             self.forget([jobs[0].id])
             return
-        for job in jobs if event in {"purge", "cancel", "redrive"} else ():
+        if event not in {"purge", "cancel", "redrive"}:
+            return
+        for job in jobs:
             if event == "purge":
                 self._add(job)
                 self.purged_ms[identity(job)] = at_ms
@@ -132,7 +134,11 @@ class Losses(Feed):
     def matching(self, which: JobFilter) -> list[Job]:
         """The lost jobs that match, and the dependents that were cancelled because of them, the oldest first."""
         lost = sorted(self.lost.values(), key=lambda job: (job.created_ms, job.id))
-        return [job for job in lost if which.matches(job) or which.matches(self.cancelled_by.get(job.id, job))]
+
+        def matches(job: Job) -> bool:
+            return which.matches(job) or which.matches(self.cancelled_by.get(job.id, job))
+
+        return list(filter(matches, lost))
 
 
 def lost_since(folder: Folder, until: Until, then: State, warn: Warn) -> Losses:
@@ -234,8 +240,7 @@ def choose(jobs: list[Job], losses: Losses, which: JobFilter, warn: Warn) -> lis
             continue
         key = job.queue, job.order_key
         is_in_line = bool(job.order_key) and job.status not in FINISHED and not job.is_dead_letter
-        is_replaced = job.id in losses.in_gaps and _is_started_anew(state, job)
-        if job.origin and (is_replaced or job.origin.parent_id in ids or needing_parent(state, job)):
+        if _comes_from_parent(job, losses, ids):
             why = _CHILDREN
         elif job.id in which.ids:
             why = ""
@@ -261,9 +266,20 @@ def choose(jobs: list[Job], losses: Losses, which: JobFilter, warn: Warn) -> lis
     return chosen
 
 
+def _comes_from_parent(job: Job, losses: Losses, lost_ids: set[int]) -> bool:
+    """Whether a job is a child that only its parent may add again."""
+    if not job.origin:
+        return False
+    if job.id in losses.in_gaps and _is_started_anew(losses.replayed, job):
+        return True
+    return job.origin.parent_id in lost_ids or bool(needing_parent(losses.replayed, job))
+
+
 def steps_run_by(job: Job) -> list[str]:
     """The names of the steps in which a job has run a function with success, or has started children."""
-    return [name for name, step in steps_of(job).items() if step.attempt and not step.is_error and "#" not in name]
+    results = [name for name, step in steps_of(job).items() if not step.is_error]
+    whole = [name for name in results if "#" not in name]
+    return [name for name in whole if steps_of(job)[name].attempt]
 
 
 def _is_started_anew(state: State, child: Job) -> bool:
@@ -295,9 +311,11 @@ def _advice_for(ids: list[int], risks: dict[int, str]) -> str:
 
 def _name_copies(jobs: list[Job], gaps_ms: list[int], warn: Warn) -> None:
     """Name the jobs that an operator may have added after an earlier restore, as copies of other jobs of the export."""
+    if not gaps_ms:
+        return
     first_period: dict[tuple[str, str, bytes], int] = {}
     copies = []
-    for job in jobs if gaps_ms else ():
+    for job in jobs:
         period = bisect_left(gaps_ms, job.created_ms)
         if first_period.setdefault((job.queue, job.type, job.payload), period) < period:
             copies.append(job.id)
@@ -308,15 +326,21 @@ def _name_copies(jobs: list[Job], gaps_ms: list[int], warn: Warn) -> None:
 
 def _name_blocked(state: State, lost_ids: set[int], warn: Warn) -> None:
     """Name the jobs that wait for a lost job, which comes back under another id."""
-    blocked = [job for job in state.jobs if job.status == BLOCKED and job.id not in lost_ids]
-    if ids := [job.id for job in blocked if job.parents and not lost_ids.isdisjoint(job.parents.ids)]:
+    ids = []
+    for job in state.jobs:
+        if job.status != BLOCKED or job.id in lost_ids:
+            continue
+        if job.parents and not lost_ids.isdisjoint(job.parents.ids):
+            ids.append(job.id)
+    if ids:
         found = about(ids, "{} [stays|stay] blocked by a lost job")
         warn(f"{found}: once its work is done, run `cqueue redrive ID`")
 
 
 def name_costs(left_out: list[Job], cancelled_ids: list[int], warn: Warn) -> None:
     """Say which work a restore without these jobs may repeat, and which jobs have waited for them."""
-    if begun := [job.id for job in left_out if job.status not in FINISHED and steps_run_by(job)]:
+    unfinished = [job for job in left_out if job.status not in FINISHED]
+    if begun := [job.id for job in unfinished if steps_run_by(job)]:
         warn(about(begun, "{} had completed steps, which run again if you add [that job|those jobs] again"))
     if cancelled_ids:
         found = about(cancelled_ids, "{} waited for a job that is left out, and [is|are] cancelled", as_arguments)

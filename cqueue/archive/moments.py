@@ -157,7 +157,8 @@ def _replay(folder: Folder, chain: Chain, machine: StateMachine, until: Until, w
             return Moment(index, term, machine, chain.start.position.origin, time_ms)
         _apply(machine, entry, entries)
         index, term, time_ms = entry.index, entry.term, time_after(entry, time_ms)
-    if (chain.damage or chain.number < folder.last) and until.log_index != index and until.time_ms > chain.last_ms:
+    ends_early = chain.damage or chain.number < folder.last
+    if ends_early and until.log_index != index and until.time_ms > chain.last_ms:
         why = (
             chain.damage
             or f"{folder.file(folder.number_after(chain.number), 'log')}: the log continues only after a gap"
@@ -315,7 +316,11 @@ def leave_out(machine: StateMachine, job_ids: Collection[int], queues: Collectio
     missing = [f"job {each}" for each in job_ids if state.jobs.get(each) is None]
     if missing := missing + [f"queue {name}" for name in queues if name not in state.queues]:
         raise Unusable(f"the backup has no {missing[0]}")
-    jobs = [job for job in state.jobs if job.id in job_ids or job.queue in queues]
+
+    def is_left_out(job: Job) -> bool:
+        return job.id in job_ids or job.queue in queues
+
+    jobs = list(filter(is_left_out, state.jobs))
     ids = [job.id for job in jobs]
     waiting = _blocked_by(state, set(ids))
     # A purge alone would start the jobs that also run after a failure, although the work before them is still to come.
