@@ -58,7 +58,10 @@ def bench(nodes: NodeOptions, seconds: float, batch: int, threads: int, payload_
                 took = [each for done in work for each in done.result()]
         finally:
             client.purge_queue(queue, statuses=["SCHEDULED", "QUEUED", "CONCLUDED", "DEAD"])
-    rows = [_row(verb, [each for each in took if each.verb == verb], seconds) for verb in VERBS]
+    rows = []
+    for verb in VERBS:
+        of_verb = [each for each in took if each.verb == verb]
+        rows.append(_row(verb, of_verb, seconds))
     output.table(_HEADS, rows, json=[dict(zip(_COLUMNS, row, strict=True)) for row in rows] if as_json else None)
 
 

@@ -76,7 +76,8 @@ def _limits_of(client: Client, queue: str, limit_key: str) -> dict[str, Any]:
         if error.code != "queue_not_found":
             raise
         return {}
-    rows = [row for row in listed if row.key == limit_key and "limit_key" in row.kinds]
+    of_limit_keys = [row for row in listed if "limit_key" in row.kinds]
+    rows = [row for row in of_limit_keys if row.key == limit_key]
     return {name: getattr(row, name) for row in rows for name in _LIMITS}
 
 

@@ -34,14 +34,16 @@ def output(nodes: NodeOptions, job_id: int, codecs: Codecs | None, *, as_json: b
     """
     texts: list[str] = []
     with connect(nodes) as client:
-        for event in map(codecs.decode_result, client.output(job_id)) if codecs else client.output(job_id):
+        events = map(codecs.decode_result, client.output(job_id)) if codecs else client.output(job_id)
+        for event in events:
             if as_json:
                 printing.line(event)
             elif event.kind == "chunk":
                 texts.append(_text_of(event.value))
                 click.echo(texts[-1], nl=False)
             else:
-                if texts and not texts[-1].endswith("\n") and (event.kind != "end" or printing.for_person()):
+                is_line_open = texts and not texts[-1].endswith("\n")
+                if is_line_open and (event.kind != "end" or printing.for_person()):
                     click.echo()
                 if event.kind == "drop":
                     printing.words("the job has replaced its output; the new output follows:")

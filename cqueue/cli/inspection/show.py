@@ -79,7 +79,8 @@ def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     """
     gathers = why.gathers if why else {}
     # A wait for children without a timeout has no end that means anything to a person.
-    endless = {(step.name,) for step in job.steps if step.has_children} & {wait.names for wait in job.waits}
+    gather_names = {(step.name,) for step in job.steps if step.has_children}
+    endless = gather_names & {wait.names for wait in job.waits}
     waits = [wait for wait in job.waits if wait.names not in endless]
     hidden = _IN_LINES | ({"run_at"} if (job.waiting_for,) in endless else set())
     if output.for_person() and _may_get_more_attempts(job):
@@ -159,7 +160,8 @@ def _open_steps_of(job: Job) -> Pairs:
 
 def _try_of(job: Job, step: OpenStep) -> str:
     """Words such as " (try 3)" for a running or failed step whose tries the job counts; otherwise ""."""
-    retried = next((each for each in job.step_errors if each.name == step.name and each.will_retry), None)
+    errors = [each for each in job.step_errors if each.name == step.name]
+    retried = next((each for each in errors if each.will_retry), None)
     if retried is None:
         return ""
     is_running = job.tries is not None and step in job.tries.running_steps
@@ -379,7 +381,8 @@ def _why_of(found: Explanation, job: Job | None) -> str:
         return why
     if found.status == "DEAD":
         why = _why_dead(job)
-    if unread := [step for step in job.steps if step.message_id and not step.was_awaited]:
+    messages = [step for step in job.steps if step.message_id]
+    if unread := [step for step in messages if not step.was_awaited]:
         why += f"; unread messages: {len(unread)}"
     if job.tries is None:
         return why
@@ -391,6 +394,12 @@ def _why_of(found: Explanation, job: Job | None) -> str:
     retry = f"the step {job.tries.step} has failed, and will be retried"
     waits_only_for_retry = found.reason == "step_retry" and len(found.reasons) == 1 and found.children is None
     return retry if waits_only_for_retry else f"{retry}; {why}"
+
+
+def _needs_its_job(found: Explanation) -> bool:
+    """Whether an explanation names the job's type, queue, key, limit, step or unread messages."""
+    reasons = {*READY, "order", "key_paused", "asleep", "children", "held", "backing_off"}
+    return not reasons.isdisjoint(found.reasons) or found.status in {"DEAD", "CANCELLED"}
 
 
 @click.command(cls=Command, examples=[("cqueue explain 17", "show why job 17 is not running, and until when")])
@@ -407,9 +416,7 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, codecs: Codec
         found = [client.run(with_body(queries.explain(job_id, **freshness))) for job_id in ids]
         if codecs is not None:
             found = [_decoded(codecs, body, each) for body, each in found]
-        # Fetch the jobs whose explanation names their type, queue, key, limit, step or unread messages.
-        needs_job = {*READY, "order", "key_paused", "asleep", "children", "held", "backing_off"}
-        named = [each.id for _, each in found if needs_job & set(each.reasons) or each.status in {"DEAD", "CANCELLED"}]
+        named = [each.id for _, each in found if _needs_its_job(each)]
         jobs = {} if as_json else {job_id: client.run(queries.get(job_id, **freshness)) for job_id in named}
     rows = ((it.id, _state_of(it), _why_of(it, jobs.get(it.id)) + _location_in_row(it), it.until) for _, it in found)
     output.table(
@@ -452,11 +459,15 @@ def stats(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
     columns: Mapping[str, Sequence[str]] = {status.lower(): (status,) for status in STATUSES}
     if output.for_person():
         # Names need the room: leave out statuses without jobs, and if there are many, count some together.
-        columns = {name: of for name, of in columns.items() if any(counts[-1][1].get(status) for status in of)}
+        totals = counts[-1][1]
+        columns = {name: of for name, of in columns.items() if any(map(totals.get, of))}
         longest = min(max(len(name) for name, _ in counts), _NAME_WIDTH)
         if longest + sum(len(name) + 2 for name in columns) > output.console().width:
             columns = _FEWER
-    rows = [(name, *(sum(of.get(status, 0) for status in each) for each in columns.values())) for name, of in counts]
+    rows = []
+    for name, of in counts:
+        sums = [sum(of.get(status, 0) for status in each) for each in columns.values()]
+        rows.append((name, *sums))
     output.table(("queue", *columns), rows, wide="queue")
 
 

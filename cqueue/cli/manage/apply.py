@@ -181,16 +181,18 @@ class _Plan:
         self._client = client
         self.changes: list[_Change] = []
         self.mistakes: list[Mistake] = []
-        stored = {kind: _declarations(client, kind) for kind in KINDS if prune or kind == "queues"}
+        kinds = KINDS if prune else ["queues"]
+        stored = {kind: _declarations(client, kind) for kind in kinds}
         self._dead_letter_queues = {name: _dead_letter_queue(each) for name, each in stored["queues"].items()}
         for entry in file.entries():
             if isinstance(entry, Mistake):
                 self.mistakes.append(entry)
             else:
                 self._compare(*entry)
-        for kind in stored if prune and not self.mistakes else ():
-            for name in [name for name in stored[kind] if name not in file.sections.get(kind, ())]:
-                self._prune(kind, name, stored[kind][name])
+        if prune and not self.mistakes:
+            for kind, declared in stored.items():
+                for name in [name for name in declared if name not in file.sections.get(kind, ())]:
+                    self._prune(kind, name, declared[name])
         self._sort(file)
 
     def _compare(self, kind: str, name: str, settings: dict[str, Any], heading: str = "") -> None:

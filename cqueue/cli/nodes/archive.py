@@ -6,7 +6,7 @@ import json
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -157,7 +157,8 @@ def later_entries(directory: Path, moment: moments.Moment) -> int:
         return 0
     if replaced is None or replaced.history != moment.history:
         return 0
-    later = [entry for entry in replaced.entries if entry.index > moment.index and operations_in(entry)]
+    later = [entry for entry in replaced.entries if entry.index > moment.index]
+    later = list(filter(operations_in, later))
     return len(later) + max(replaced.base.index - moment.index, 0)
 
 
@@ -216,16 +217,21 @@ def describe(folder: Folder, *, as_json: bool) -> None:
     spans, problems = moments.spans(folder)
     if as_json:
         output.echo(json.dumps({"restorable": [span._asdict() for span in spans], "problems": problems}))
-    for number, span in enumerate([] if as_json else spans):
+    else:
+        _print_spans(folder, spans)
+    if problems or not spans:
+        raise Unusable("; ".join(problems) or f"{folder.path}: the folder contains no backup")
+
+
+def _print_spans(folder: Folder, spans: Sequence[moments.Span]) -> None:
+    for number, span in enumerate(spans):
         if number:
             output.echo(f"gap         {span.cause}")
         indexes = f"index {span.first_index} to {span.last_index}"
         output.echo(f"restorable  {span.first_time} to {span.last_time} ({indexes})")
         output.echo(f"history     {span.history}, up to term {span.last_term}")
-    for older in [] if as_json else sorted(folder.path.glob("before-*")):
+    for older in sorted(folder.path.glob("before-*")):
         output.echo(f"set aside   {older} is a backup folder with earlier moments")
-    if problems or not spans:
-        raise Unusable("; ".join(problems) or f"{folder.path}: the folder contains no backup")
 
 
 def print_new_jobs(
@@ -242,7 +248,8 @@ def print_new_jobs(
         if restored_ms is not None:
             found.forget_purges_after(restored_ms)
         jobs, last = found.matching(which), found.replayed
-        unfinished = {job.id for job in then.jobs if job.status not in FINISHED and which.matches(job)}
+        matching = filter(which.matches, then.jobs)
+        unfinished = {job.id for job in matching if job.status not in FINISHED}
         if healthy := unfinished - {job.id for job in jobs}:
             output.words(
                 f"{losses.amount(len(healthy))} still existed or had ended normally at {time_text(last.now_ms)}, the"

@@ -107,7 +107,10 @@ def backup(
     The backup is a consistent snapshot. FILE is created or replaced only when the backup is complete and its checksum
     is correct. With --follow, FILE is a folder, from which every moment can be restored.
     """
-    if (keep_ms and not follow) or (data_dir and not stale) or (follow and (stale or file == _STDIO)):
+    lacks_follow = keep_ms and not follow
+    lacks_stale = data_dir and not stale
+    cannot_follow = follow and (stale or file == _STDIO)
+    if lacks_follow or lacks_stale or cannot_follow:
         raise click.UsageError(
             "--keep needs --follow, --data-dir needs --stale, and --follow needs a folder and a leader"
         )
@@ -301,8 +304,9 @@ def _change(
         left_out, cancelled_ids = moments.leave_out(machine, job_ids, queues)
         losses.name_parents(machine.state, left_out, warn)
         losses.name_costs(left_out, cancelled_ids, warn)
-    for command, name in moments.pause(machine) if paused else ():
-        output.words(f"paused until you run: {command} {escaped(shlex.quote(name))}")
+    if paused:
+        for command, name in moments.pause(machine):
+            output.words(f"paused until you run: {command} {escaped(shlex.quote(name))}")
     if pause_all:
         moments.pause_all(machine.state)
 

@@ -319,8 +319,9 @@ def _in_nodes(nodes: NodeOptions, members: list[str], *, yes: bool) -> Members:
     with administer(found[first][1]) as client:
         body = msgspec.json.encode({"force": True, "members": members})
         done = client.run(Request("POST", "/cluster/bootstrap", reader(Members), body))
-        for other in [] if members else others:
-            done = client.run(calls.add_member(other))
+        if not members:
+            for other in others:
+                done = client.run(calls.add_member(other))
     return done
 
 

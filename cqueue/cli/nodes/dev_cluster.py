@@ -95,27 +95,25 @@ def _settings(port: int, addr: str, count: int, log_level: str) -> list[Settings
 
     raft_addrs = [f"127.0.0.1:{_raft_port(port + RAFT_PORTS_ABOVE + position)}" for position in range(count)]
     secret = os.urandom(32).hex()
-    return [
-        load(
-            {
-                "port": port + position,
-                "addr": addr,
-                "insecure": True,
-                "data_dir": IN_MEMORY,
-                "log_format": "console",
-                "log_level": "debug" if log_level == "debug" else "info",
-                "workers": 1,
-                "raft_addr": raft_addr,
-                "peers": ",".join(peer for peer in raft_addrs if peer != raft_addr),
-                "cluster_secret": secret,
-                # The web UI of a node calls the others. It may be opened as localhost or as 127.0.0.1.
-                "node_urls": ",".join(f"http://localhost:{port + other}" for other in range(count)),
-                "allowed_origins": ",".join(f"http://127.0.0.1:{port + other}" for other in range(count)),
-            },
-            {},
-        )
-        for position, raft_addr in enumerate(raft_addrs)
-    ]
+    # The web UI of a node calls the others. It may be opened as localhost or as 127.0.0.1.
+    node_urls = ",".join(f"http://localhost:{port + other}" for other in range(count))
+    origins = ",".join(f"http://127.0.0.1:{port + other}" for other in range(count))
+    shared = {
+        "addr": addr,
+        "insecure": True,
+        "data_dir": IN_MEMORY,
+        "log_format": "console",
+        "log_level": "debug" if log_level == "debug" else "info",
+        "workers": 1,
+        "cluster_secret": secret,
+        "node_urls": node_urls,
+        "allowed_origins": origins,
+    }
+    settings = []
+    for position, raft_addr in enumerate(raft_addrs):
+        peers = ",".join(peer for peer in raft_addrs if peer != raft_addr)
+        settings.append(load(shared | {"port": port + position, "raft_addr": raft_addr, "peers": peers}, {}))
+    return settings
 
 
 def _raft_port(wanted: int) -> int:

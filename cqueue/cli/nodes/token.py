@@ -101,9 +101,10 @@ def check(file: str, *, as_json: bool) -> None:
 def _shown(each: api_tokens.Token) -> dict[str, Any]:
     principal = each.principal
     expires = None if each.expires_s is None else datetime.fromtimestamp(each.expires_s, UTC).isoformat()
+    roles = [role for role in ROLES if role in principal.roles]
     return {
         "name": principal.name,
-        "roles": [role for role in ROLES if role in principal.roles],
+        "roles": roles,
         "queues": [EVERYTHING] if principal.queues is None else list(principal.queues),
         "expires": expires,
         "expired": each.has_expired,

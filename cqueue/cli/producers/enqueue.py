@@ -155,8 +155,16 @@ def enqueue(  # noqa: PLR0917 - click passes them by name
     if file is not None:
         if payloads or text or idempotency_key:
             raise click.UsageError("--file cannot be combined with PAYLOAD, --text or --idempotency-key")
-        where = None if state is None and file == _STDIN else Path(state or f"{file}.state")
-        how = Reading(encoding, separator, header_line, json_cells, as_payload, sheet)
+        has_no_state = state is None and file == _STDIN
+        where = None if has_no_state else Path(state or f"{file}.state")
+        how = Reading(
+            encoding=encoding,
+            separator=separator,
+            header=header_line,
+            json_cells=json_cells,
+            as_payload=as_payload,
+            sheet=sheet,
+        )
         enqueue_file.enqueue(
             nodes, file, where, given, in_doubt, how=how, print_ids=print_ids, codecs=codecs, as_json=as_json
         )

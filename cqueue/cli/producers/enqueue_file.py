@@ -303,7 +303,14 @@ class _Run:
     def _send(self, part: Part) -> None:
         if part.numbers:
             self._describe(part)
-            call = Request("PUT", "/jobs/enqueue", reader(EnqueuedIds), part.body, RetryMode.WITH_KEY, self.state.key)
+            call = Request(
+                method="PUT",
+                target="/jobs/enqueue",
+                read=reader(EnqueuedIds),
+                body=part.body,
+                again=RetryMode.WITH_KEY,
+                key=self.state.key,
+            )
             try:
                 added = self._client.run(call)
             except (Refused, Unavailable) as error:
@@ -383,7 +390,8 @@ _payload: Final = msgspec.json.Decoder(msgspec.Raw).decode
 def _without_null(job: bytes) -> bytes:
     """The job without the options that are null, which would override those of the command line."""
     fields = msgspec.json.decode(job, type=dict[str, msgspec.Raw])
-    unset = [name for name, value in fields.items() if name in JobOptions.__annotations__ and bytes(value) == b"null"]
+    nulls = [name for name, value in fields.items() if bytes(value) == b"null"]
+    unset = [name for name in nulls if name in JobOptions.__annotations__]
     if not unset:
         return job
     return msgspec.json.encode({name: value for name, value in fields.items() if name not in unset})
@@ -473,7 +481,8 @@ class Lines:
             if job:
                 size += len(job) + len(self._before) + 1
                 queue = _queue_of(job) if self.of_one_queue else b""
-                if (size > self.bytes_max or queue != last) and jobs and not exactly:
+                needs_next_part = size > self.bytes_max or queue != last
+                if needs_next_part and jobs and not exactly:
                     ahead.appendleft(line)
                     break
                 last = queue

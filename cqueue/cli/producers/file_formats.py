@@ -385,7 +385,8 @@ def _rows_of_sheet(name: str, source: BinaryIO, how: Reading) -> Iterator[Row]:
     formulas: Iterator[tuple[int, Any]] | None = None
     width = 0
     for number, cells in enumerate(sheet.iter_rows(), 1):
-        if any(cell.value is None and cell.data_type == "n" and hasattr(cell, "row") for cell in cells):
+        empty = [cell for cell in cells if cell.value is None]
+        if any(cell.data_type == "n" and hasattr(cell, "row") for cell in empty):
             # These cells are empty, or have a formula without a result: only reading the formulas tells which.
             if formulas is None:
                 again = load_workbook(source, read_only=True)[sheet.title]
@@ -403,7 +404,8 @@ def _sheet_of(name: str, book: Any, title: str | None) -> Any:
     for sheet in sheets.values():
         sheet.reset_dimensions()  # some programs write wrong ones, which would hide cells
     if title is None:
-        found = [sheet for sheet in sheets.values() if sheet.sheet_state == "visible" and _has_values(sheet)]
+        visible = [sheet for sheet in sheets.values() if sheet.sheet_state == "visible"]
+        found = list(filter(_has_values, visible))
         if len(found) == 1:
             return found[0]
         sheets = {sheet.title: sheet for sheet in found}

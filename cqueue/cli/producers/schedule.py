@@ -185,13 +185,9 @@ def delete(nodes: NodeOptions, names: tuple[str, ...]) -> None:
 
 def _row_of(found: Schedule) -> tuple[object, ...]:
     """A table row for a schedule, with the fields of `_COLUMNS`."""
-    return (
-        found.name,
-        _when(found),
-        found.next[0] if found.next else None,
-        found.last and found.last.id,
-        "paused" if found.paused else _skip_of(found),
-    )
+    next_at = found.next[0] if found.next else None
+    note = "paused" if found.paused else _skip_of(found)
+    return found.name, _when(found), next_at, found.last and found.last.id, note
 
 
 def _skip_of(found: Schedule) -> str:

@@ -122,12 +122,13 @@ class Table:
 
     def _read_header(self, where: str, cells: Sequence[str]) -> None:
         names = [cell.strip() for cell in cells]
-        twice = next((each for at, each in enumerate(names) if each and each in names[:at]), None)
+        named = list(filter(None, names))
+        twice = next((each for at, each in enumerate(named) if each in named[:at]), None)
         if twice is not None:
             raise Refused(f"{where}: two columns are called {twice!r}: rename one")
         self._names = names
         self._fields = () if self._how.as_payload else _fields_in(where, names, self._options)
-        of_payload = [name for name in names if name and name not in self._fields]
+        of_payload = [name for name in named if name not in self._fields]
         for_job, for_payload = _listed(self._fields), _listed(of_payload)
         self.columns = f"columns that set fields of the job: {for_job}; columns of the payload: {for_payload}"
 
@@ -181,7 +182,7 @@ def _fields_in(where: str, names: list[str], options: Collection[str]) -> list[s
                 "or set --as-payload to take all columns as data"
             )
     fields = [name for name in names if name in _FIELDS]
-    data = next((name for name in names if name and name not in _FIELDS), None)
+    data = next((name for name in filter(None, names) if name not in _FIELDS), None)
     if "payload" in fields and data is not None:
         raise Refused(
             f"{where}: the column 'payload' already sets the whole payload, so the column {data!r} cannot be added to "
@@ -238,7 +239,9 @@ def _json(row: str, cell: str) -> msgspec.Raw:
 
 def _pairs(cell: str) -> dict[str, str] | None:
     pairs = [each.partition(":") for each in cell.split(",")]
-    return {name.strip(): text.strip() for name, _, text in pairs} if all(colon for _, colon, _ in pairs) else None
+    if not all(colon for _, colon, _ in pairs):
+        return None
+    return {name.strip(): text.strip() for name, _, text in pairs}
 
 
 def _time(cell: str) -> str | None:

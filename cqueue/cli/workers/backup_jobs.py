@@ -44,7 +44,13 @@ class BackupJobs:
 
     def jobs(self, queue: str, types: tuple[str, ...]) -> list[Callable[[str | None], Page]]:
         """Read the jobs to check in a queue; with `types`, only the jobs of these types."""
-        return [self._pager(lambda after: queries.ListJobs(after, 0, self._page_jobs, queue, self._statuses, types))]
+        return [
+            self._pager(
+                lambda after: queries.ListJobs(
+                    after=after, until=0, count=self._page_jobs, queue=queue, statuses=self._statuses, types=types
+                )
+            )
+        ]
 
     def children(self, job: Job, name: str) -> Callable[[str | None], Page]:
         """Read the children of a job under one step."""

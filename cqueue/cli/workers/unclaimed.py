@@ -36,8 +36,10 @@ def of_schedules(
     """The schedules that the code leaves behind, and those that only the code has. `queues` and `types` are filters."""
     for schedule in stored:
         kind, queue = schedule.job["type"], schedule.job["queue"]
-        is_selected = (not queues or queue in queues) and (not types or kind in types)
-        if is_selected and schedule.name not in claims.schedules and (advice := _advice_for(schedule, claims)):
+        has_queue = not queues or queue in queues
+        has_type = not types or kind in types
+        is_undeclared = has_queue and has_type and schedule.name not in claims.schedules
+        if is_undeclared and (advice := _advice_for(schedule, claims)):
             does = "is paused" if schedule.paused else f"keeps adding jobs to the queue {queue}"
             text = f"the schedule {schedule.name} is not in the code, and {does}; {advice}"
             yield Group(kind, Finding("unclaimed", text, name=f"schedule:{schedule.name}"))
@@ -62,7 +64,8 @@ def _advice_for(schedule: Schedule, claims: Claims) -> str | None:
         when = "unless another app without a name declares it" if may_be_foreign else "after the deployment"
         return f"{when}, delete it with `cqueue schedule delete {shlex.quote(schedule.name)}`"
     # All apps without a name look alike, so only the operator knows whose schedule this is.
-    may_be_left = owner == NAME_DEFAULT and claims.app is not None and (has_handler or is_taken or owner == claims.app)
+    is_related = has_handler or is_taken or owner == claims.app
+    may_be_left = is_related and owner == NAME_DEFAULT and claims.app is not None
     return "delete it unless it belongs to another app" if may_be_left else None
 
 
@@ -70,7 +73,8 @@ def of_queues(claims: Claims, settings: Mapping[str, QueueSettings], counts: Map
     """The queues with jobs or limits that the worker does not take, except those that need no worker."""
     for_dead_letters = {each.dead_letter_queue for each in settings.values()}
     for name, own in sorted(settings.items()):
-        if name in claims.queues or name in for_dead_letters or own.push_url or name.endswith(".transient"):
+        needs_no_worker = name in for_dead_letters or own.push_url or name.endswith(".transient")
+        if needs_no_worker or name in claims.queues:
             continue
         has = [f"the limit {limit}" for limit in _LIMITS if getattr(own, limit)]
         if name in counts:
