@@ -595,3 +595,10 @@ def test_show_shortens_the_values_of_steps(q: LocalQueue, wording) -> None:
 def test_a_repeated_enqueue_of_several_payloads_with_an_idempotency_key_adds_them_once(q: LocalQueue) -> None:
     for _ in range(2):
         assert good(at(q, "enqueue", 4, 5, "--idempotency-key", "once")).stdout == "1\n2\n"
+
+
+@pytest.mark.parametrize("verb", ["cancel", "purge"])
+def test_an_empty_list_of_ids_on_stdin_does_not_select_the_jobs_of_a_filter(q: LocalQueue, verb: str) -> None:
+    q.enqueue()
+    said = run(verb, "--queue", "default", "--yes", "-", node=q.address, stdin="")
+    assert ("stdin has no job IDs" in said.stderr, q.get(1).status) == (True, "QUEUED")

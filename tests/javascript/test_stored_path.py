@@ -147,6 +147,14 @@ def test_a_harmless_replay_concludes(q, work, name):
     assert (work(handler), q.get(1).status) == (effects.split(), "CONCLUDED")
 
 
+def test_code_that_parks_a_job_leaves_no_trace_in_its_path(q, work):
+    work('await step("charge"); await context.waitFor("review");')
+    q.answer(1, "packed", 1)
+    q.answer(1, "review", 1)
+    work('await context.waitFor("packed"); await step("ship");')
+    assert work('await step("charge"); await context.waitFor("review"); await step("refund");') == ["refund"]
+
+
 def test_optional_does_not_put_an_old_job_on_the_new_path_of_patched(work):
     handler = 'await step(isReplay && (await context.patched("pay")) ? "pay" : "charge"); await sleep();'
     assert work('context.optional("*");' + handler) == ["charge"]

@@ -21,3 +21,13 @@ def test_a_job_sleeps_as_long_as_a_temporal_value_says(q, run, call, days):
     run(f"await new Worker(undefined, {{ log }}).job((job, context) => context.{call}).run({{ untilEmpty: true }});")
     job = q.get(added)
     assert (job.status, round((job.run_at - job.created_at).total_seconds() / DAY_S)) == ("SCHEDULED", days)
+
+
+@pytest.mark.parametrize(
+    "use", ['context.waitFor("ok", HOUR)', 'context.waitFor("ok", { timeoutSeconds: HOUR })', 'new Retry("busy", HOUR)']
+)
+def test_a_duration_is_refused_where_it_would_be_ignored(q, run, use):
+    added = q.enqueue(max_attempts=1)
+    use = use.replace("HOUR", "Temporal.Duration.from({ hours: 1 })")
+    run(f"await new Worker(undefined, {{ log }}).job((job, context) => {use}).run({{ untilEmpty: true }});")
+    assert "TypeError: options" in q.get(added).errors[0].error

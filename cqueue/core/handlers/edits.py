@@ -95,6 +95,11 @@ def _has_key(job: Job, queue: str, key: str) -> bool:
     return job.queue == queue and _unique_of(job).key == key
 
 
+def has_same_key(job: Job, other: Job) -> bool:
+    """Whether two jobs have one unique key, and one queue."""
+    return _has_key(job, other.queue, _unique_of(other).key)
+
+
 def _has_begun(holder: Job) -> bool:
     """Whether an edit follows this holder of its key. A key with a time window stays taken, even from an edit."""
     return _unique_of(holder).scope != "window" and (holder.status == IN_PROGRESS or holder.has_steps)

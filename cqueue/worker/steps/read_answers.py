@@ -46,6 +46,10 @@ class ReadAnswers:
         answers, self._answers = self._answers, []
         return answers
 
+    def forget(self) -> None:
+        """Drop the readings of code that cannot continue the job. Other code may never come to these answers."""
+        self._answers, self._messages = [], {}
+
     @property
     def messages(self) -> list[Reading]:
         """The messages that the handler has got since its last result. They travel with the next result."""

@@ -52,6 +52,11 @@ export function isObject(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
+/** Whether a value is one of `Temporal`. It has no properties of its own, so as options it would be ignored. */
+export function isTemporal(value: unknown): boolean {
+  return Object.prototype.toString.call(value).startsWith("[object Temporal.");
+}
+
 /** Whether an object keeps its content where JSON does not look, as a `Map`, `URLSearchParams` or a promise does. */
 function isLostInJson(value: unknown): boolean {
   if (!isObject(value) || typeof value["toJSON"] === "function" || Object.keys(value).length > 0) return false;
@@ -69,6 +74,7 @@ export function check(name: string, value: unknown, rule: Rule): void {
 /** The settings that have a value other than `undefined` and `null`. Throws for one that is unknown or invalid. */
 export function checked<Given extends object>(what: string, given: Given, rules: Record<string, Rule>): Given {
   check(what, given, { ...OBJECT, isSecret: typeof given === "string" }); // a text here may be a token
+  if (isTemporal(given)) throw new TypeError(`${what}: expected a plain object, but got a value of Temporal`);
   const kept: Record<string, unknown> = {};
   for (const [name, value] of Object.entries(given)) {
     if (!Object.hasOwn(rules, name)) {

@@ -99,6 +99,16 @@ def test_a_repeated_start_is_a_duplicate_of_the_job_in_which_its_workflow_has_co
     assert send(queue, call("ship")).code == "unique_key_taken"
 
 
+def test_an_edit_that_waits_for_a_job_replaces_its_next_job_of_another_type(queue):
+    edit = call("render", debounce_ms=0, follows_run=True)
+    send(queue, edit)
+    [job] = queue.dequeue()
+    send(queue, edit)
+    conclusion = Conclusion(job.id, job.lease_token)
+    queue.perform(Spawn([Spawning(job.id, job.lease_token, [call("publish")], conclusion=conclusion)]))
+    assert (queue.status(1), [each.id for each in queue.dequeue()]) == ("CONCLUDED", [2])
+
+
 def test_a_call_that_a_parked_job_cannot_take_is_refused_instead_of_dropped(queue):
     given_a_parked_job(queue)
     assert send(queue, call("ship", b"2", order_key="other")).code == "unique_key_taken"

@@ -389,6 +389,14 @@ def test_a_job_that_no_framework_retries_dies_of_its_own_error(work):
     assert "is not retried" not in work(handler).errors[0].error
 
 
+@pytest.mark.parametrize("verb", ["answer", "send"])
+def test_code_that_parks_a_job_leaves_no_trace_in_its_path(q, work, effects, verb):
+    work(doing(effects, "charge pause"))
+    q.answer(1, "paid", 1) if verb == "answer" else q.send("paid", 1, job=1)
+    assert work(doing(effects, "paid ship")).parked
+    assert (work(doing(effects, "charge pause refund")).status, effects) == ("CONCLUDED", ["charge", "refund"])
+
+
 def test_the_handler_of_dead_letters_may_share_the_first_step(q, work, effects):
     q.configure_queue("default", dead_letter_queue="failed")
     work(lambda job, context: [doing(effects, "load charge")(job, context), failing(effects, "ship", Dead())])

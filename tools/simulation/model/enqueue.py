@@ -83,7 +83,7 @@ def enqueue(
             added[position] = new
         ids.append(holder or (same[0] if same else state.last_job_id + len(added)))
     duplicates = [position for position in range(len(ids)) if position not in added]
-    if not all(may_be_dropped(state, news, ids, position) for position in duplicates):
+    if not all(may_be_dropped(state, news, ids, position, replaced) for position in duplicates):
         return {"code": "unique_key_taken"}
     for position in duplicates:
         news[position] = as_repair(state, news[position], state.find(ids[position]))
@@ -196,7 +196,7 @@ def is_replaceable(job: Record | None, queue: str) -> bool:
     return job is not None and job["status"] in WAITING and job["queue"] == queue and not has_steps(job)
 
 
-def may_be_dropped(state: State, news: list[NewJob], ids: list[int], position: int) -> bool:
+def may_be_dropped(state: State, news: list[NewJob], ids: list[int], position: int, ending: Record | None) -> bool:
     """Whether a duplicate may count as done by the job with its key: that job has its type, or the key is shared."""
     new, holder = news[position], state.find(ids[position])
     options = new.options or NO_OPTIONS
@@ -205,7 +205,15 @@ def may_be_dropped(state: State, news: list[NewJob], ids: list[int], position: i
         return True
     if ids[position] > state.last_job_id:
         return news[ids.index(ids[position])].type == new.type
-    return holder is None or new.type in {holder["type"], holder["first_type"]}
+    return holder is None or new.type in {holder["type"], holder["first_type"]} or waits_behind(holder, ending)
+
+
+def waits_behind(holder: Record, ending: Record | None) -> bool:
+    """Whether a job has taken the unique key of a job that concludes now, and waits for it through its order key."""
+    if ending is None or holder["status"] != "BLOCKED" or not holder["order"]:
+        return False
+    places = [(job["queue"], job["order"], job["unique"] and job["unique"].key) for job in (holder, ending)]
+    return places[0] == places[1]
 
 
 def as_repair(state: State, new: NewJob, holder: Record | None) -> NewJob:
