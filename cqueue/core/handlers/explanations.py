@@ -77,7 +77,15 @@ def explain(state: State, job: Job, reach: Reach | None = None) -> Explanation:
     reasons += _pauses_of(state, queue, job)
     shared = job.shared_limit if job.status not in FINISHED else ""
     unset = "" if shared in state.shared_limits.defined else shared
-    explanation = Explanation(job.status, reasons, until_ms, ahead, waits_for, unset, attended_ms)
+    explanation = Explanation(
+        status=job.status,
+        reasons=reasons,
+        until_ms=until_ms,
+        ahead=ahead,
+        waits_for=waits_for,
+        unset_limit=unset,
+        attended_ms=attended_ms,
+    )
     explanation = replace(explanation, held_by=_holders(state, job, reasons, reach), refusal=state.why_spawn_waits(job))
     explanation = replace(explanation, reason=kind_of_wait(job)) if job.status == SCHEDULED else explanation
     explanation = replace(explanation, parked=job.parking.reason) if job.parking else explanation
@@ -129,8 +137,9 @@ def _with_children(state: State, job: Job, explanation: Explanation, reach: Reac
     """Add to an explanation how far the children of the job are, and which paused queues or failures hold them up."""
     groups = groups_of(job)
     gathers = {name: tally for name, ranges in groups.items() if (tally := tally_of(state, [ranges]))}
-    children = state.jobs.find(list(islice(awaited_children(job), constants.LOOK_JOBS_MAX)))
-    queues = {child.queue for child in children if child and child.status in WAITING and not child.is_dead_letter}
+    children = state.jobs.stored(list(islice(awaited_children(job), constants.LOOK_JOBS_MAX)))
+    waiting = [child for child in children if child.status in WAITING]
+    queues = {child.queue for child in waiting if not child.is_dead_letter}
     paused = tuple(sorted([name for name in queues if state.is_paused(state.queues[name])]))
     tally = tally_of(state, groups.values())
     failing = failing_child(state, job, reach)
@@ -143,7 +152,8 @@ def tally_of(state: State, groups: Collection[Ranges]) -> Tally | None:
     if tally is None or not tally.failed:
         return tally
     # The children of a group that is being redriven count as unfinished.
-    with_failures = [ranges for ranges in groups if (part := state.children.tally([ranges])) and part.failed]
+    parts = [(ranges, part) for ranges in groups if (part := state.children.tally([ranges]))]
+    with_failures = [ranges for ranges, part in parts if part.failed]
     failed = state.jobs.some(state.children.failed(with_failures))
     return replace(tally, cancelled=sum([child.status == CANCELLED for child in failed]))
 
@@ -194,7 +204,8 @@ def listed_reason(job: Job) -> str:
     """The reason that lists and graphs show beside the status of a job; "" if they show none."""
     if job.status == SCHEDULED:
         return kind_of_wait(job)
-    waits_only_for_place = job.status == BLOCKED and job.needs_place and not (job.parents and job.parents.waits_for)
+    waits_for_dependency = job.parents and job.parents.waits_for
+    waits_only_for_place = job.status == BLOCKED and job.needs_place and not waits_for_dependency
     return "at_once" if waits_only_for_place else ""
 
 

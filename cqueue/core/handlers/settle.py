@@ -264,6 +264,7 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
     now_ms, entry_token, queues = state.now_ms, state.entry_token, state.queues
     # Only leased and SCHEDULED jobs are due, and SCHEDULED ones have details. Results of this entry refer to the jobs
     # that it handed out.
+    # Hot path: with a function for each job, this check takes 1.1 times as long.
     return jobs, [  # type: ignore[return-value]
         job is not None
         and (

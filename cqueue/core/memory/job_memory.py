@@ -307,11 +307,12 @@ def wait_chars(details: Details) -> int:
 
 
 def carried_by_ready(jobs: list[Job]) -> list[int]:
-    """The `carried` bytes of each ready job, computed in a third of the time for jobs with little more than a payload.
+    """The `carried` bytes of each ready job, with a short cut for jobs with little more than a payload.
 
     A lease leaves two changes, and so do a cancellation and a redrive. A ready job with fewer has had none of them, and
     thus has no errors, note, log or result. Only other clients may have stored steps.
     """
+    # Hot path: calling `carried` for each job takes three times as long.
     return [
         len(job.payload)
         if (details := job.details) is None
@@ -329,7 +330,7 @@ def carried_by_ready(jobs: list[Job]) -> list[int]:
 
 def change_of(job: Job, event: ChangeEvent, status: Status, at_ms: int, index: int) -> Change:
     """Build a history entry with the attempt, lease token and consumer of the job's last lease."""
-    return Change(event, status, at_ms, index, job.attempt, job.lease_token, job.consumer)
+    return Change(event, status, at_ms, index, attempt=job.attempt, lease_token=job.lease_token, consumer=job.consumer)
 
 
 def add_changes(job: Job, added: tuple[Change, ...], account: Account, rules: Rules) -> None:
@@ -380,6 +381,7 @@ def unrecorded_lease(job: Job) -> tuple[Change, ...]:
             if change.lease_token == job.lease_token:
                 return ()
             break
+    # Hot path: with keywords, creating a change takes 1.3 times as long.
     return (
         Change("hand_out", IN_PROGRESS, job.started_ms, job.started_index, job.attempt, job.lease_token, job.consumer),
     )

@@ -571,7 +571,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         row = self.rows.get(keys)
         if row is None:
             group = None if limiter is None else self._join_group(flow, limiter)
-            row = KeyedJobs(self.what, keys, flow, limiter, group, self.order)
+            row = KeyedJobs(what=self.what, group_keys=keys, flow=flow, limiter=limiter, group=group, order=self.order)
             self.rows.put(keys, row)
         if keys is not None and keys.late_ms:
             row.add_late(job.priority, job.id)

@@ -57,7 +57,8 @@ def _listed(queues: tuple[str, ...] | None) -> list[str] | None:
 
 
 def _routes_of(app: Application, roles: frozenset[Role]) -> list[str]:
-    return sorted(name for name, each in app.routes.items() if each.spec.roles and each.spec.roles & roles)
+    with_roles = {name: each.spec.roles for name, each in app.routes.items() if each.spec.roles}
+    return sorted(name for name, allowed in with_roles.items() if allowed & roles)
 
 
 def add_routes(app: Application, tickets: Tickets, router: Router | None) -> None:
