@@ -45,6 +45,14 @@ def test_a_stable_set_can_be_changed_like_any_other():
     assert list(names) == [other]
 
 
+def test_an_item_that_is_put_back_lets_the_others_pass():
+    names, popped = StableSet({"app", "lib", "zlib"}), []
+    for _ in range(6):
+        popped.append(names.pop())
+        names.add(popped[-1])
+    assert popped == ["app", "lib", "zlib"] * 2
+
+
 @pytest.mark.parametrize(("stable", "plain"), [(StableSet, set), (StableFrozenset, frozenset)])
 def test_a_stable_set_is_printed_and_copied_as_a_plain_one(stable, plain):
     names = stable({"ann"})

@@ -54,7 +54,8 @@ def test_a_workflow_waits_until_the_key_is_free(app, q, ship, way):
 
     handle = order.enqueue()
     run_for_minutes(app, q, 6)
-    assert q.get(handle.id).status == "SCHEDULED"
+    why = q.explain(handle.id)
+    assert (why.status, "a job of another type holds" in (why.parked or why.refusal)) == ("SCHEDULED", True)
     q.cancel(1)
     run_for_minutes(app, q, 10)
     assert (q.get(handle.id).status, effects) == ("CONCLUDED", ["pay"])

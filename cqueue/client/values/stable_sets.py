@@ -35,9 +35,11 @@ class StableSet(set[Any]):
         yield from sorted(self.difference(self._order), key=repr)
 
     def pop(self) -> Any:
-        """Remove and return the first item."""
+        """Remove and return the first item. If it is added again, it comes after the others."""
         for item in self:
             self.remove(item)
+            if self._order:
+                self._order.pop()
             return item
         raise KeyError("pop from an empty set")
 

@@ -95,7 +95,7 @@ def test_a_repeated_start_is_a_duplicate_of_the_job_in_which_its_workflow_has_co
         conclusion = Conclusion(job.id, job.lease_token)
         queue.perform(Spawn([Spawning(job.id, job.lease_token, [call(kind)], conclusion=conclusion)]))
     queue.restart()
-    assert send(queue, call("start")) == Enqueued([3], [0])
+    assert send(queue, call("start"), call("middle")) == Enqueued([3, 3], [0, 1])
     assert send(queue, call("ship")).code == "unique_key_taken"
 
 

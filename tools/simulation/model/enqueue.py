@@ -142,7 +142,8 @@ def retry_holders(state: State, ids: list[int]) -> None:
 def types_of_other_holders(state: State, news: list[NewJob], holders: dict[int, int]) -> dict[int, str]:
     """By position, the types of the kept jobs that hold the unique keys of new jobs of another type."""
     jobs = {at: state.find(holder) for at, holder in holders.items()}
-    return {at: job["type"] for at, job in jobs.items() if job and job["type"] != news[at].type}
+    kept = {at: job for at, job in jobs.items() if job}
+    return {at: job["type"] for at, job in kept.items() if news[at].type not in {job["type"], *job["earlier_types"]}}
 
 
 def continue_shared_work(state: State, job: Record) -> None:
@@ -205,7 +206,7 @@ def may_be_dropped(state: State, news: list[NewJob], ids: list[int], position: i
         return True
     if ids[position] > state.last_job_id:
         return news[ids.index(ids[position])].type == new.type
-    return holder is None or new.type in {holder["type"], holder["first_type"]} or waits_behind(holder, ending)
+    return holder is None or new.type in {holder["type"], *holder["earlier_types"]} or waits_behind(holder, ending)
 
 
 def waits_behind(holder: Record, ending: Record | None) -> bool:
@@ -359,7 +360,7 @@ def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *,
         **dict.fromkeys(COUNTERS_AND_TIMES, 0),
         **properties(state, new),
         "id": state.last_job_id,
-        "first_type": "",
+        "earlier_types": (),
         "queue": new.queue,
         "created_ms": state.now_ms,
         "created_index": state.index,

@@ -81,7 +81,7 @@ CHANGEABLE: Final = (
     "output_bytes",
     "parking",
     "creator_id",
-    "first_type",
+    "earlier_types",
     "successor_id",
     "rewound_ms",
 )

@@ -552,7 +552,8 @@ def hand_over(state: State, job: Record, successor: Record) -> None:
     if state.rules >= V1_6:
         job["successor_id"] = successor["id"]
     if state.rules >= V3_0:
-        successor["first_type"] = job["first_type"] or job["type"]
+        is_new = job["type"] not in job["earlier_types"] and len(job["earlier_types"]) < constants.EARLIER_TYPES_MAX
+        successor["earlier_types"] = (*job["earlier_types"], job["type"]) if is_new else job["earlier_types"]
 
 
 def add_children(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
