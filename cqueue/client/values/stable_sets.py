@@ -35,7 +35,7 @@ class StableSet(set[Any]):
         yield from sorted(self.difference(self._order), key=repr)
 
     def pop(self) -> Any:
-        """Remove and return the first item. If it is added again, it comes after the others."""
+        """Remove and return the first item. If it is added again, the other sorted items come before it."""
         for item in self:
             self.remove(item)
             if self._order:
