@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, ClassVar
 
 from django.db import models
+from django.db.models.functions import Now
 from django.db.models.signals import pre_save
 from django.utils import timezone
 
@@ -17,7 +18,7 @@ class Outbox(models.Model):  # type: ignore[misc] # Django has no types of its o
 
     id = models.BigAutoField(primary_key=True)
     job = models.TextField()
-    created_at = models.DateTimeField(default=timezone.now)
+    created_at = models.DateTimeField(default=timezone.now, db_default=Now())  # for plain SQL, too
     error = models.TextField(null=True, blank=True)  # noqa: DJ001 - as in the table of other programs
     result = models.CharField(max_length=64, null=True, unique=True, editable=False)  # noqa: DJ001 - NULL if no task
 

@@ -151,6 +151,10 @@ class Mover:
             if isinstance(error, Refused):
                 raise error
 
+    def has_marker(self, marker: int) -> bool:
+        """Whether this relay's queue has a marker with this id."""
+        return self._read(marker) is not None
+
     def move(self) -> bool:
         """Move the next batch of rows. Returns True if more rows may be ready, so that the caller should not wait.
 

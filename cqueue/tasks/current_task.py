@@ -8,7 +8,7 @@ from typing import Any, Final
 current: Final[ContextVar[Any]] = ContextVar("cqueue_task_context")
 """The `TaskContext` of the running task."""
 own_transaction: Final[ContextVar[Any]] = ContextVar("cqueue_transaction_step", default=None)
-"""The `TransactionStep` whose function is running; otherwise None."""
+"""The `TransactionStep` whose transaction is open; otherwise None."""
 is_imported_by_worker: Final = ContextVar("cqueue_is_imported_by_worker", default=False)
 """Whether a command is importing the module of the tasks, which happens before any job runs."""
 

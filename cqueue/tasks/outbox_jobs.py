@@ -87,7 +87,8 @@ class OutboxJob:
 
     def _was_duplicate_of(self, job: Job, client: Client) -> bool:
         """Whether a job with the call's unique key still had that key at the time of the call."""
-        if job.type != self.fields.get("type") and not shares_key(self.fields):
+        is_of_other_task = job.type != self.fields.get("type") and not shares_key(self.fields)
+        if is_of_other_task and _first_type(job, client) != self.fields.get("type"):
             return False
         if window := self.fields.get("unique_seconds"):
             return (self._called_at - job.created_at).total_seconds() < seconds_of(window)
@@ -98,6 +99,17 @@ class OutboxJob:
             if leased_at and has_left_queue:  # With these options, a job frees its key when it is leased.
                 freed_at = leased_at[-1]
         return freed_at is None or freed_at >= self._called_at
+
+
+def _first_type(job: Job, client: Client) -> str:
+    """The type of the job that has begun to pass a unique key on to this job, as far as these jobs are still kept."""
+    first = job
+    for older in client.iter_jobs(queue=job.queue, unique_key=job.unique_key or "", order="newest", payload=False):
+        if older.successor_id == first.id:
+            first = older
+        elif older.id < first.id:
+            break
+    return first.type
 
 
 def _has_relay(cluster: Client) -> bool:

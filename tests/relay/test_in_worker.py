@@ -6,10 +6,10 @@ import threading
 import psycopg
 import pytest
 from sqlalchemy import MetaData, create_engine, text
-from sqlalchemy.exc import DataError
+from sqlalchemy.exc import DataError, PendingRollbackError
 from sqlalchemy.orm import Session
 
-from cqueue import App
+from cqueue import App, context
 from cqueue.errors import Unusable
 from cqueue.relay import Mover, PostgreSQL
 from cqueue.sqlalchemy import add_tables
@@ -151,3 +151,34 @@ def test_composed_sql_and_a_caught_error_in_a_database_that_is_only_read_do_no_h
             reading.exec_driver_sql("SELECT 1/0")
         session.commit()
     assert q.count_jobs() == 1
+
+
+@pytest.mark.relay
+@pytest.mark.gate("nodes")
+@pytest.mark.parametrize("is_default", [False, True])
+def test_an_aborted_database_counts_if_it_is_the_default_or_a_write_has_failed(
+    q, postgresql, engine, cleanup, is_default
+):
+    orders, confirm = engine_of(postgresql, cleanup), App().task(name="confirm")(lambda: None)
+    failing = "SELECT 1/0" if is_default else "DELETE FROM cqueue_outbox WHERE 1/0 = 1"
+    with Session(orders if is_default else engine) as session:
+        session.execute(text("DELETE FROM cqueue_outbox"), bind_arguments={"bind": engine})
+        confirm.using(on_commit=session).enqueue()
+        with pytest.raises(DataError):
+            session.execute(text(failing), bind_arguments={"bind": orders})
+        with pytest.raises(PendingRollbackError):
+            session.commit()
+    assert q.count_jobs() == 0
+
+
+def test_a_repeated_start_finds_the_job_in_which_its_workflow_has_continued(q, engine):
+    app = App(engine=engine, outbox=True)
+    second = app.task(name="second", delay_seconds=3_600, unique_key="order 7")(lambda: None)
+    first = app.task(name="first", unique_key="order 7")(lambda: context().enqueue_next([second.call()]))
+    started = first.enqueue()
+    q.run_due(app)
+    with Session(engine) as session:
+        handle = first.using(on_commit=session).enqueue()
+        session.commit()
+    q.run_due(app)
+    assert (handle.id, handle.duplicate) == (started.job().successor_id, True)

@@ -152,3 +152,12 @@ def test_flask_keeps_the_error_of_its_view_and_removes_each_session(engine):
     with pytest.raises(RuntimeError, match="dropped them"):
         web.test_client().post("/200")
     assert not scoped.registry.has()
+
+
+@pytest.mark.usefixtures("q")
+def test_a_call_waits_for_a_transaction_that_has_made_a_temporary_table(engine):
+    scoped = scoped_session(sessionmaker(engine))
+    welcome = task_of(App(on_commit=scoped))
+    scoped.execute(text("CREATE TEMP TABLE staged AS SELECT 1"))
+    assert not welcome.enqueue().is_sent
+    scoped.remove()

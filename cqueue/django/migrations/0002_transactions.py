@@ -1,10 +1,12 @@
-"""Creates the table in which transaction steps record their results."""
+"""Creates the table in which transaction steps record their results, and lets plain SQL insert into the outbox."""
 
 from __future__ import annotations
 
 from typing import ClassVar
 
 from django.db import migrations, models
+from django.db.models.functions import Now
+from django.utils import timezone
 
 
 class Migration(migrations.Migration):  # type: ignore[misc] # Django has no types of its own
@@ -12,6 +14,7 @@ class Migration(migrations.Migration):  # type: ignore[misc] # Django has no typ
 
     dependencies: ClassVar = [("cqueue", "0001_initial")]
     operations: ClassVar = [
+        migrations.AlterField("Outbox", "created_at", models.DateTimeField(default=timezone.now, db_default=Now())),
         migrations.CreateModel(
             "TransactionRecord",
             [

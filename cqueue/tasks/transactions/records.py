@@ -87,11 +87,6 @@ def newest_jobs(database: Statements) -> set[str]:
     return {row[0].rpartition("/")[0] for row in rows}
 
 
-def is_known(client: Client, identity: str) -> bool:
-    """Whether the nodes have the job `JOB/CREATED`."""
-    return isinstance(_find(client, identity), Job)
-
-
 def delete_old(database: Statements, client: Client) -> bool:
     """Check some old rows, and delete those that no job needs. Returns whether more may be due.
 
@@ -111,14 +106,14 @@ def delete_old(database: Statements, client: Client) -> bool:
 
 def _may_run_again(client: Client, identity: str, now_s: int) -> bool:
     """Whether the job `JOB/CREATED` is unfinished, or can be redriven."""
-    found = _find(client, identity)
+    found = find(client, identity)
     if isinstance(found, Job):
         return found.status != "CONCLUDED"
     created_s = int(identity.partition("/")[2]) // 1_000
     return found == "not_found" and now_s < created_s + UNKNOWN_KEPT_S
 
 
-def _find(client: Client, identity: str) -> Job | str:
+def find(client: Client, identity: str) -> Job | str:
     """The job `JOB/CREATED`; or `gone` if it was deleted, or `not_found` if the nodes do not know or show it."""
     job_id, created_ms = map(int, identity.split("/"))
     try:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol, cast
 
 import msgspec
 
+from cqueue import logs
 from cqueue.client.codecs import Codecs, owner_of
 from cqueue.client.job_fields import Job
 from cqueue.client.job_reader import CodecError
@@ -24,12 +25,15 @@ from cqueue.tasks.current_task import own_transaction
 from cqueue.tasks.transactions import records
 from cqueue.tasks.transactions.databases import COMMITS, AppDatabase, Transaction
 from cqueue.tasks.unsent import Unsent
+from cqueue.text.masking import masked
 from cqueue.worker.handler_run import HandlerRun
 from cqueue.worker.outcomes import Cancelled, Dead, Parked, Retry, StoppedAgain, Suspended, parked_for_codec, summary_of
 from cqueue.worker.settings import Connection
 from cqueue.worker.steps import open_writes
 from cqueue.worker.steps.recorded_call import Encoded
 from cqueue.worker.steps.steps import Steps
+
+log = logs.of(__name__)
 
 
 class App(Protocol):
@@ -68,7 +72,7 @@ class TransactionStep:
         self._database = database
         self._is_awaited = is_awaited
         self._transaction: Transaction | None = None
-        """Set while the step's function runs."""
+        """Set until the commit has ended."""
         self._calls: list[Unsent] = []
         self._refusal: BaseException | None = None
         self._has_begun_commit = False
@@ -92,6 +96,9 @@ class TransactionStep:
 
     def add_call(self, unsent: Unsent, connection: Connection) -> None:
         """Accept a call into the transaction. `connection` is that of the call's app."""
+        if self._has_begun_commit:  # It is too late to refuse the call of a listener.
+            self._calls.append(unsent)
+            return
         if unsent.message is not None:
             raise self._refuse("sends a message, which cannot be committed with its rows. Send it in the next step")
         if connection.nodes not in {(), self._home.app._connection.nodes}:  # noqa: SLF001 - cqueue's own
@@ -183,10 +190,12 @@ class TransactionStep:
             if recorded is None:
                 raise
             self._run.log(f"the step {self._name} has committed, so this error does not count: {summary_of(error)}")
+            log.warning("error_after_commit", id=self._job.id, step=self._name, error=masked(summary_of(error)))
             return recorded
 
     def _commit(self, function: Callable[..., Any], args: Sequence[Any], kwargs: dict[str, Any]) -> Encoded:
-        with self._database.begin(self._refuse) as transaction:
+        with self._taking_calls(), self._database.begin(self._refuse) as transaction:
+            self._transaction = transaction
             _writes().owned = transaction.owned
             if self.is_recorded and (recorded := self._claim(transaction)):
                 return recorded
@@ -199,17 +208,21 @@ class TransactionStep:
             self._has_begun_commit = True
         return Encoded(data)
 
+    @contextmanager
+    def _taking_calls(self) -> Iterator[None]:
+        """Let calls join the transaction, also those of a listener that runs just before the commit."""
+        token = own_transaction.set(self)
+        try:
+            yield
+        finally:
+            self._transaction = None
+            own_transaction.reset(token)
+
     def _call(
         self, transaction: Transaction, function: Callable[..., Any], args: Sequence[Any], kwargs: dict[str, Any]
     ) -> Any:
         self._check_stops()  # The claim may have waited for long.
-        self._transaction = transaction
-        token = own_transaction.set(self)
-        try:
-            result = transaction.call(function, args, kwargs)
-        finally:
-            self._transaction = None
-            own_transaction.reset(token)
+        result = transaction.call(function, args, kwargs)
         if self._refusal is not None:  # The function has caught it.
             raise self._refusal
         if _writes().has_any():
@@ -262,7 +275,14 @@ class TransactionStep:
 
     def _record(self, transaction: Transaction, data: bytes) -> None:
         stored = self._coded(partial(_encode, data, self._job, self._name)).decode()
-        if not records.complete(transaction, records.id_of(self._job, self._name), stored):
+        try:
+            is_complete = records.complete(transaction, records.id_of(self._job, self._name), stored)
+        except Exception as error:
+            error.add_note(
+                "The step's function has returned. If it catches the error of a query, it needs a savepoint."
+            )
+            raise
+        if not is_complete:
             raise self._refuse(COMMITS)
 
     def _coded(self, convert: Callable[[Codecs], bytes]) -> bytes:

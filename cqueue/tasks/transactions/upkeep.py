@@ -13,10 +13,12 @@ from contextvars import Context
 from typing import Final
 
 from cqueue import logs
+from cqueue.client.job_fields import Job
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError
 from cqueue.relay.database import Database, has_table
 from cqueue.relay.in_worker import Source, WorkerRelay
+from cqueue.relay.mover import Mover, last_marker
 from cqueue.system import clock
 from cqueue.tasks import in_tests
 from cqueue.tasks.transactions import records
@@ -39,6 +41,7 @@ class Upkeep:
     def __init__(self, source: Source, client: Client, queue: str, *, has_outbox: bool, is_relayed: bool) -> None:
         self._source, self._client = source, client
         self._errors: tuple[type[Exception], ...] = (*source.errors, CqueueError)
+        self._queue = queue
         self._relay = WorkerRelay(source, client, queue)
         self._has_relay = is_relayed
         self._needs_relay = has_outbox
@@ -110,7 +113,15 @@ class Upkeep:
         if not jobs:
             return
         if not self._needs_relay and has_table(database, "cqueue_outbox"):
-            # The records and the outbox may belong to an app with other nodes.
-            self._needs_relay |= any(records.is_known(self._client, job) for job in jobs)
+            self._needs_relay |= self._is_own_outbox(database, jobs)
         while records.delete_old(database, self._client):
             pass
+
+    def _is_own_outbox(self, database: Database, jobs: set[str]) -> bool:
+        """Whether the outbox belongs to this worker's nodes, and not to those of another app in the same database."""
+        found = [records.find(self._client, job) for job in jobs]
+        if any(isinstance(each, Job) for each in found):
+            return True
+        if marker := last_marker(database):
+            return Mover(database, self._client, self._queue).has_marker(marker)
+        return "gone" in found  # No relay has ever run, and retention has deleted the jobs.

@@ -27,6 +27,7 @@ with explain_old("SQLAlchemy", "the option engine"):
 
     from cqueue.relay.sqlalchemy import EngineSource, execute
 
+_AUTOCOMMIT: Final = "needs transactions, but the App's `engine` or its driver is in the mode AUTOCOMMIT"
 _calling: Final[ContextVar[_Transaction | None]] = ContextVar("cqueue_calling_transaction", default=None)
 _by_connection: Final[dict[Connection, _Transaction]] = {}
 """The transactions whose functions are running. A thread of such a function may lack the context variable."""
@@ -99,13 +100,17 @@ class _Transaction:
         self.dialect = self.connection.dialect.name
         self.owned = (plain, self.connection)
         if _commits_each_statement(self.connection):
-            raise refuse("needs transactions, but the App's `engine` or its driver is in the mode AUTOCOMMIT")
+            raise refuse(_AUTOCOMMIT)
 
     def is_named_by(self, on_commit: object) -> bool:
         return any(on_commit is each for each in (self.on_commit, self._plain, self._scoped))
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        return execute(self.connection, sql, parameters)
+        result = execute(self.connection, sql, parameters)
+        driver = self.connection.connection.driver_connection
+        if sql.startswith("INSERT") and getattr(driver, "in_transaction", None) is False:  # aiosqlite hides its mode.
+            raise self.refuse(_AUTOCOMMIT)
+        return result
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         driver = self.connection.connection.driver_connection

@@ -6,7 +6,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import MetaData, NullPool, create_engine, text
+from sqlalchemy import MetaData, NullPool, create_engine, event, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from cqueue import App, Dead, context, testing
@@ -305,3 +305,40 @@ def test_a_worker_asks_an_unreachable_database_less_and_less_often(q, tmp_path, 
         monkeypatch.setattr("cqueue.tasks.transactions.upkeep.clock", SimpleNamespace(monotonic=lambda: 60 * minute))  # noqa: B023
         upkeep.check()
     assert caplog.text.count("records_not_checked") == 6
+
+
+@pytest.mark.parametrize("has_relayed", [False, True])
+def test_a_worker_relays_the_tasks_of_a_step_whose_job_is_deleted(q, engine, has_relayed):
+    app = App(engine=engine)
+    mail = app.task(name="mail")(lambda: None)
+    handle = task_with(app, lambda _session: has_relayed and mail.enqueue()).enqueue()
+    q.run_due(app)
+    q.purge(handle.id)
+    with engine.begin() as connection:
+        connection.execute(text("""INSERT INTO cqueue_outbox (job) VALUES ('{"type": "left"}')"""))
+    upkeep = Upkeep(app._database().source, q, "cqueue-relay", has_outbox=False, is_relayed=False)
+    upkeep.check()
+    upkeep.run_until_empty(lambda: None)
+    assert q.count_jobs(type="left") == 1
+
+
+def test_the_listeners_of_the_commit_neither_repeat_a_task_nor_fail_the_step(q, engine, caplog):
+    factory, commits = sessionmaker(engine), []
+    app = App(engine=factory)
+    mail = app.task(name="mail")(lambda: None)
+
+    def before_commit(_session):
+        mail.enqueue()
+        commits.append(None)
+        assert len(commits) > 1, "the first commit fails"
+
+    def function(session):
+        event.listen(session, "before_commit", before_commit)
+        event.listen(session, "after_commit", lambda _session: {}["the mail server"])
+        return book(session)
+
+    handle = task_with(app, function).enqueue()
+    q.run_due(app, retries=True)
+    assert (handle.result(), count(engine), q.count_jobs(type="mail")) == (1, 1, 1)
+    assert "error_after_commit" in caplog.text
+    assert "the mail server" in q.log(handle.id).lines[-1].text

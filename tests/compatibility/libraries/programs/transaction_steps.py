@@ -319,6 +319,25 @@ def a_missing_table_parks_the_job_before_the_function_runs(app):
     bank.query("ALTER TABLE elsewhere RENAME TO cqueue_transactions")
 
 
+@promise
+def a_driver_that_commits_each_statement_is_refused(app):
+    if "aiosqlite" in sys.argv[2]:
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        app.engine = create_async_engine(sys.argv[2], connect_args={"autocommit": True})
+        assert ("AUTOCOMMIT" in run(app, paying(app).enqueue()).errors[0].error, bank.bookings()) == (True, [])
+
+
+@promise
+def the_migrated_outbox_takes_a_row_of_plain_sql(_app):
+    if sys.argv[1] == "django":
+        from django.core.management import call_command
+
+        call_command("makemigrations", "--check", "--dry-run", verbosity=0)
+    bank.query("INSERT INTO cqueue_outbox (job) VALUES ('{}')")
+    assert bank.query("DELETE FROM cqueue_outbox RETURNING created_at IS NOT NULL") == [(True,)]
+
+
 class Base64(Codec):
     name = "base"
 
