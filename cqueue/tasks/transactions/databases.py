@@ -13,8 +13,8 @@ from cqueue.worker.steps.open_writes import code_of
 
 DIALECTS: Final = ("postgresql", "sqlite")
 COMMITS: Final = (
-    "commits or ends a transaction by itself, so its writes could take effect twice. Remove that commit or rollback,"
-    " because the step commits for you. To undo a part of the work, or to catch a failed flush, use a savepoint"
+    "commits or ends a transaction by itself, so its writes could take effect twice. Remove that commit, rollback or"
+    " close, because the step commits for you. To undo a part of the work, or to catch a failed flush, use a savepoint"
 )
 
 Refuse = Callable[[str], BaseException]

@@ -26,6 +26,7 @@ with explain_old("SQLAlchemy", "the option engine"):
     from sqlalchemy.util import ScopedRegistry, await_only, greenlet_spawn
 
     from cqueue.relay.sqlalchemy import EngineSource, execute
+    from cqueue.tasks import sessions
 
 _AUTOCOMMIT: Final = "needs transactions, but the App's `engine` or its driver is in the mode AUTOCOMMIT"
 _calling: Final[ContextVar[_Transaction | None]] = ContextVar("cqueue_calling_transaction", default=None)
@@ -73,6 +74,12 @@ class EngineDatabase:
         """See `AppDatabase`."""
         if not self.is_async and is_async(function):
             return "has an `async def` function, which needs an AsyncEngine as the App's `engine`"
+        outer = self._outer_session()
+        if outer is not None and sessions.has_uncommitted_writes(outer):
+            return (
+                "has not run, because the App's scoped session has uncommitted writes, which the step would not commit,"
+                " and whose locks could block it. Make these writes inside the step"
+            )
         return None
 
     @contextmanager
@@ -83,6 +90,13 @@ class EngineDatabase:
         plain: Session = getattr(session, "sync_session", session)
         with plain, plain.begin():
             yield _Transaction(session, plain, self._scoped, refuse)
+        outer = self._outer_session()
+        if outer is not None and outer.expire_on_commit and not sessions.has_uncommitted_writes(outer):
+            outer.expire_all()  # as its own commit would, or later queries would return the rows from before the step
+
+    def _outer_session(self) -> Session | None:
+        """The session that the task has outside of the step."""
+        return None if self._scoped is None else sessions.current_of(self._scoped)
 
     def from_async[T](self, function: Callable[[], T]) -> Awaitable[T]:
         """See `AppDatabase`."""

@@ -342,3 +342,39 @@ def test_the_listeners_of_the_commit_neither_repeat_a_task_nor_fail_the_step(q, 
     assert (handle.result(), count(engine), q.count_jobs(type="mail")) == (1, 1, 1)
     assert "error_after_commit" in caplog.text
     assert "the mail server" in q.log(handle.id).lines[-1].text
+
+
+class Orders(DeclarativeBase):
+    pass
+
+
+class Order(Orders):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    state: Mapped[str] = mapped_column(default="unpaid")
+
+
+@pytest.mark.parametrize("before", ["read", "changed", "flushed"])
+def test_the_session_around_a_step_sees_its_rows_and_must_have_no_writes(q, engine, before):
+    Orders.metadata.create_all(engine)
+    with engine.begin() as connection:
+        connection.execute(text("INSERT INTO orders VALUES (1, 'unpaid')"))
+    scoped = scoped_session(sessionmaker(engine))
+    app = App(engine=engine, on_commit=scoped)
+
+    @app.task
+    def pay():
+        order = scoped.get(Order, 1)
+        if before != "read":
+            order.state = "seen"
+        if before == "flushed":
+            scoped.flush()
+        context().transaction("book", lambda session: setattr(session.get(Order, 1), "state", "paid"))
+        return scoped.query(Order).one().state
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    if before == "read":
+        assert handle.result() == "paid"
+    else:
+        assert (handle.status(), "scoped session has uncommitted" in handle.job().errors[0].error) == ("DEAD", True)
