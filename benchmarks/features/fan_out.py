@@ -31,7 +31,7 @@ RESULT_S_MAX: Final = 600
 PROGRAM: Final = f"""
 from cqueue import App, context
 
-app = App(defaults="1.6")
+app = App()
 
 @app.task(name="child")
 def child(number: int) -> int:

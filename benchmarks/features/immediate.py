@@ -21,7 +21,7 @@ import json, resource, sys, time
 from cqueue import App, testing
 
 tasks, calls = map(int, sys.argv[1:])
-app = App(defaults="1.6")
+app = App()
 
 def double(number: int) -> int:
     return 2 * number

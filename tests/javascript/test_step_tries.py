@@ -411,12 +411,6 @@ def test_the_wait_of_another_branch_does_not_suspend_the_job_before_the_next_ite
     assert (job.waiting_for, effects[10:]) == ("pause", ["c", "d"])
 
 
-def test_the_setting_defaults_has_no_effect(q, run):
-    q.enqueue(backoff=NO_BACKOFF)
-    job, effects = run("await saga(context);", '{ defaults: "1.0" }')
-    assert (job.status, effects) == ("DEAD", ["ship"] * 5 + ["refund"])
-
-
 def test_zero_tries_are_refused_with_the_number_to_use_instead(q, run, wording):
     q.enqueue()
     _, effects = run("""

@@ -16,7 +16,9 @@ from tools.generators.openapi import DOCS
 from tools.generators.python_api import MODULES, PUBLIC_MEMBERS, RELEASED, breaks, described, user_manual, words_of
 
 ANNOUNCED_BREAKS: list[str] = [
+    "cqueue.App.__init__ has lost defaults",
     "cqueue.App.worker has lost park_changed_steps",
+    "cqueue.Worker.__init__ has lost defaults",
     "cqueue.Worker.__init__ has lost park_changed_steps",
     "cqueue.Worker.configure has lost park_changed_steps",
     "cqueue.otel.App.worker has lost park_changed_steps",

@@ -13,7 +13,7 @@ from tests.support import eventually
 ORDERS = """
 from cqueue import App, context
 
-app = App(defaults="1.5")
+app = App()
 
 def act(what, number):
     with open("effects", "a") as effects:

@@ -67,7 +67,7 @@ def test_a_cleared_note_is_not_shown(q, open_page):
 
 
 def test_the_note_is_not_shown_if_it_might_belong_to_another_wait(q, open_page):
-    app = App(defaults="1.6")
+    app = App()
 
     @app.task
     async def refunds() -> None:
