@@ -112,7 +112,7 @@ jobs:
         with:
           python-version-file: .python-version
       - name: install the client
-        run: python -m pip install "./packages/client[worker]" pytest pytest-timeout
+        run: python -m pip install ./packages/client pytest pytest-timeout
       - name: install Linux in WSL
         run: wsl --install --distribution Ubuntu-26.04 --no-launch
       - name: install a node in WSL

@@ -82,7 +82,7 @@ def work_off(environment: Environment, node: str) -> None:
 def test_the_client_works_without_the_server(
     create_environment: CreateEnvironment, sources: Sources, python: str, node: str
 ) -> None:
-    """From a wheel, a source distribution and a git URL. The extra `worker` of earlier versions can still be named."""
+    """From a wheel, a source distribution and a git URL."""
     environment = create_environment(python)
     for kind in KINDS:
         environment.install("--force-reinstall", "--no-deps", *sources.arguments(kind, "cqueue-client"))
@@ -90,8 +90,6 @@ def test_the_client_works_without_the_server(
         assert environment.run("python", "-c", PROGRAM, node).strip() == "CONCLUDED"
     found = f"from importlib.util import find_spec; print([each for each in {SERVER_LIBRARIES} if find_spec(each)])"
     assert environment.run("python", "-c", found).strip() == "[]"
-
-    environment.install("--find-links", sources.dist, "cqueue-client[worker]")
     work_off(environment, node)
 
 
@@ -181,7 +179,7 @@ def test_the_client_fits_beside_other_versions_of_the_servers_libraries(
     """Those that an application may have pinned; cqueue-server needs others."""
     environment = create_environment()
     pinned = ("gunicorn==23.*", "flask==2.3.*", "click==8.1.*")
-    environment.install("--find-links", dist, "cqueue-client[async,worker,stream,cli]", *pinned)
+    environment.install("--find-links", dist, "cqueue-client[stream,cli]", *pinned)
     environment.pip("check")
     assert environment.run("python", "-c", PROGRAM, node).strip() == "CONCLUDED"
     work_off(environment, node)
@@ -266,7 +264,7 @@ def test_what_a_repository_installs_and_the_published_distributions_replace_each
     pip_install(environment, dist, "cqueue-client")
     environment.pip("install", "--no-deps", everything)
     environment.run("python", "-c", BOTH_RUN)
-    pip_install(environment, dist, "cqueue-client[worker]", "cqueue-server")
+    pip_install(environment, dist, "cqueue-client", "cqueue-server")
     environment.pip("check")
     environment.run("python", "-c", BOTH_RUN)
 
@@ -315,7 +313,7 @@ def former(create_environment: CreateEnvironment, tmp_path: Path) -> Environment
 
 
 def test_the_former_distribution_is_replaced_by_uninstalling_it_first(former: Environment, dist: Path) -> None:
-    """As docs/production/upgrading.md describes."""
+    """As docs/get-started/installation.md describes."""
     former.pip("uninstall", "--yes", "cqueue")
     pip_install(former, dist, "cqueue-server")
     former.pip("check")
