@@ -6,7 +6,6 @@ between the pages work in both forms. `llms.txt` lists these files in the order 
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -21,15 +20,11 @@ DOCS: Final = ROOT / "docs"
 
 
 def write_markdown(site: Path) -> None:
-    """Write `llms.txt`, each page, and at the address of each removed page a link to its successor."""
+    """Write `llms.txt`, and each page as Markdown."""
     config = yaml.safe_load((ROOT / "mkdocs.yml").read_text(encoding="utf-8"))
     for file in DOCS.rglob("*.md"):
         page = file.relative_to(DOCS).as_posix()
         _write(site / page, with_repository_links(with_readme(file.read_text(encoding="utf-8")), page))
-    [redirects] = [plugin["redirects"] for plugin in config["plugins"] if "redirects" in plugin]
-    for removed, successor in redirects["redirect_maps"].items():
-        link = posixpath.relpath(successor, posixpath.dirname(removed))
-        _write(site / removed, f"This page is now a part of [{successor}]({link}).\n")
     parts = [f"# {config['site_name']}", f"> {config['site_description']}", *_lists(config["nav"], [])]
     _write(site / "llms.txt", "\n\n".join(parts) + "\n")
 

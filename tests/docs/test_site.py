@@ -61,18 +61,6 @@ def of_the_release(*arguments):
     return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True, check=True).stdout
 
 
-def page_at(address):
-    """The page that the site shows for an address."""
-    (redirects,) = [plugin["redirects"] for plugin in SITE["plugins"] if "redirects" in plugin]
-    return DOCS / redirects["redirect_maps"].get(address, address).partition("#")[0]
-
-
-@pytest.mark.usefixtures("subprocesses")
-def test_each_page_of_the_last_release_exists_or_redirects():
-    files = of_the_release("ls-tree", "-r", "--name-only", f"{previous()}:docs").split()
-    assert [name for name in files if name.endswith(".md") and not page_at(name).exists()] == []
-
-
 @pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("page", ["reference/operations.md", "reference/errors.md"])
 def test_the_pages_that_deployed_alerts_cite_keep_their_anchors(page):
@@ -101,7 +89,6 @@ def test_llms_txt_links_to_each_page_as_markdown(tmp_path):
     assert re.findall(r"\]\((\S+\.md)\)", text) == pages_in(SITE["nav"])
     assert "## Tasks: Basics\n\n- [Define and enqueue tasks](tasks/define-and-enqueue.md): " in text
     assert all((tmp_path / page).exists() for page in pages_in(SITE["nav"]))
-    assert "](../other-languages/push.md)" in (tmp_path / "reference" / "push.md").read_text(encoding="utf-8")
 
 
 def test_a_dead_link_out_of_the_docs_fails_the_build():
