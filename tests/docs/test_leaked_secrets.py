@@ -1,4 +1,4 @@
-"""Runs the search for leaked secrets of the upgrade notes, and the erasure that follows it."""
+"""Runs the search for leaked secrets of the changelog, and the erasure that follows it."""
 
 import shlex
 import shutil
@@ -14,10 +14,7 @@ pytestmark = [
     pytest.mark.skipif(shutil.which("jq") is None, reason="this machine has no jq"),
 ]
 
-SEARCH, ERASURE = (
-    block.code
-    for block in blocks_of(section_at("production/upgrading.md#secrets-that-earlier-versions-have-stored").text)
-)
+SEARCH, ERASURE = (block.code for block in blocks_of(section_at("../CHANGELOG.md#170---2027-01-04").text))
 
 
 @pytest.fixture
