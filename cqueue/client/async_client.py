@@ -307,7 +307,7 @@ class _Link:
             )
             async with connection, AsyncExitStack() as opened:
                 opened.callback(asyncio.create_task(self._watch(connection, node)).cancel)
-                await connection.send(protocol.subscription(connection.response))
+                await connection.send(protocol.subscription())
                 self._connection = connection
                 while True:
                     protocol.receive(await connection.recv())

@@ -311,7 +311,7 @@ class _Link:
                         return cast("ClientConnection", opened.enter_context(connect(sock=plain, **options)))
 
                 connection, peer = complete(connector.connect(address, shake_hands))
-                connection.send(protocol.subscription(connection.response))
+                connection.send(protocol.subscription())
                 with self._changed:
                     self._connection = connection
                     if self._closing.is_set():

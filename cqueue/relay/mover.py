@@ -46,8 +46,6 @@ ROWS_MAX: Final = 1_000
 BYTES_MAX: Final = 1_000_000
 """The most bytes of rows in one request. A single larger row is sent alone."""
 QUEUE_DEFAULT: Final = "cqueue-relay"
-LEVEL_MIN: Final = 4
-"""Nodes below this feature level would add the jobs even if the marker conflicts."""
 FULL_S: Final = 1.0
 """How long the rows of a full queue wait before they are sent again."""
 WARNED_S: Final = 60.0
@@ -376,11 +374,6 @@ class Mover:
         with self._database.write():
             if not self._store(lost, lost):  # if the database refuses updates, fail before each try adds a marker
                 return
-        if (level := self._client.cluster().level) < LEVEL_MIN:
-            raise Unavailable(
-                f"the outbox relay needs feature level {LEVEL_MIN}, but the cluster is at level {level}: upgrade all "
-                "members"
-            )
         group = f"first-{token_hex(8)}"
         request = requests.enqueue(
             queue=self._queue,

@@ -41,7 +41,7 @@ class _ReadOne(NamedTuple):
 
 
 class _Send(NamedTuple):
-    """Run a request that only saves other requests. If it is refused, as by an older node, its result is None."""
+    """Run a request that only saves other requests. If it is refused, its result is None, and `_ReadOne` follows."""
 
     app: AppOfTask
     request: Request[Any]

@@ -12,9 +12,6 @@ Workers in Python and Node.js conclude from it that the node is too old for the 
 `--as-payload` when it finds the words.
 """
 
-UNKNOWN_PARAMETER: Final = r"parameter.*{name}"
-"""A pattern for the refusal of a query parameter. The web page then repeats a list of jobs without that parameter."""
-
 UNKNOWN_TASK: Final = "there is no such task in the code of this worker"
 """The line that a Django worker adds to a job's log. Other workers find it to learn how long the job has waited."""
 

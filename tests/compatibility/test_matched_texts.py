@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from importlib.resources import files
 
 import urllib3
@@ -13,7 +12,6 @@ from tests.compatibility.matched_texts import (
     CHILD_TIMED_OUT,
     KEY_OF_OTHER_TYPE,
     UNKNOWN_FIELD,
-    UNKNOWN_PARAMETER,
     UNKNOWN_TASK,
 )
 
@@ -25,11 +23,6 @@ def test_the_refusal_of_an_unknown_field_is_its_pointer_and_the_pinned_text(cque
     assert (
         f"/0/colour{UNKNOWN_FIELD}" in urllib3.request("PUT", f"{url}/enqueue", json=[{"colour": 1}]).json()["detail"]
     )
-
-
-def test_the_refusal_of_an_unknown_parameter_matches_the_pinned_pattern(cqueue_queue: LocalQueue) -> None:
-    refusal = urllib3.request("GET", f"http://{cqueue_queue.address}/jobs?colour=1").json()
-    assert re.search(UNKNOWN_PARAMETER.format(name="colour"), refusal["detail"])
 
 
 def test_the_refusal_of_a_key_of_another_type_begins_with_the_pinned_text(cqueue_queue: LocalQueue) -> None:

@@ -17,12 +17,12 @@ import { request } from "node:http";
 import { Encryption } from "cqueue-client";
 
 const paths = [];
-/** A client whose requests pass a proxy, which notes their paths. With `isOld`, it lacks the route for results. */
-async function spied({ isOld = false, ...settings } = {}) {
+/** A client whose requests pass a proxy, which notes their paths. With `refuses`, pages of results fail. */
+async function spied({ refuses = false, ...settings } = {}) {
   const node = process.env.CQUEUE_NODE.replace(/^(http:..)?/, "http://");
   const proxy = createServer((asked, response) => {
     paths.push(asked.url.split("?")[0]);
-    const path = isOld ? asked.url.replace("results", "unknown") : asked.url;
+    const path = refuses ? asked.url.replace("results", "unknown") : asked.url;
     const pass = (answer) => answer.pipe(response.writeHead(answer.statusCode, answer.headers));
     asked.pipe(request(node + path, { method: asked.method, headers: asked.headers }, pass));
   }).unref();
@@ -111,13 +111,13 @@ def test_a_message_leads_to_the_result_of_the_successor(shown_by):
     assert shown_by(program) == [["a", "b"]]
 
 
-def test_a_short_page_is_continued_and_an_older_node_is_asked_for_each_result(q, shown_by, monkeypatch):
+def test_a_short_page_is_continued_and_a_refused_page_is_read_job_by_job(q, shown_by, monkeypatch):
     for result in "ab":
         q.enqueue()
         q.conclude(q.dequeue(), result=result)
     monkeypatch.setattr(constants, "DEQUEUE_PAYLOAD_BYTES_MAX", 1)
     program = """
-        for (const isOld of [false, true]) show([await (await spied({ isOld })).results([1, 2]), paths.splice(0)]);
+        for (const refuses of [false, true]) show([await (await spied({ refuses })).results([1, 2]), paths.splice(0)]);
     """
     assert shown_by(program) == [
         [["a", "b"], ["/jobs/results"] * 2],

@@ -9,7 +9,7 @@ from tests.javascript.programs import Run
 pytestmark = pytest.mark.javascript
 
 NODE = """
-const state = { level: 16, refusal: undefined, dequeues: 0, checkIns: 0 };
+const state = { level: 17, refusal: undefined, dequeues: 0, checkIns: 0 };
 const advice = { give_back: false, ok_elsewhere: [], ready_types: [], unserved: {}, watch: true, shares_time: false };
 const node = createServer(async (request, response) => {
   response.setHeader("Content-Type", "application/json");
@@ -50,13 +50,13 @@ def test_a_worker_logs_once_why_a_node_refuses_its_dequeues_and_resumes_after_th
 
 def test_a_worker_takes_no_jobs_while_its_check_ins_show_a_low_level(run: Run, wording) -> None:
     program = """
-        state.level = 15;
+        state.level = 16;
         void worker.run();
         await untilMore("checkIns", 2);
         state.dequeues = 0;
         await untilMore("checkIns", 2);
         show(state.dequeues);
-        state.level = 16;
+        state.level = 17;
         await untilMore("dequeues", 1);
         show(events);
         process.exit();

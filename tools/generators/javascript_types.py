@@ -90,7 +90,8 @@ def interfaces(schemas: dict[str, Schema]) -> Iterator[str]:
             f"{comment(each.get('description', ''), '  ')}  {field(name, schema, is_sent='Body' in title)}\n"
             for name, each in schema["properties"].items()
         ]
-        if title in {body.__name__ for body in subclasses_of(NullableBody)}:  # a node of 1.1 refuses these nulls
+        # In these requests, `null` means the same as an omitted field. So the package has to handle only `undefined`.
+        if title in {body.__name__ for body in subclasses_of(NullableBody)}:
             fields = [each.replace(" | null;", ";") for each in fields]
         yield f"{about}export interface {name_of(title)} {{\n{''.join(fields)}}}\n"
 

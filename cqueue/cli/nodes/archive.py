@@ -62,10 +62,6 @@ class _Nodes:
             return msgspec.msgpack.decode(
                 b"".join(self._clients[0].download(f"/cluster/log?{query}", answer_s)), type=LogPage
             )
-        except CqueueError as error:
-            if error.code == "not_found":
-                raise Unavailable("the node does not serve its log: the archiver needs cqueue 0.9 or later") from error
-            raise
         except msgspec.DecodeError as error:
             raise Unavailable(f"the response is not a part of a log: {error}") from error
 

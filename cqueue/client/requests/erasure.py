@@ -96,6 +96,4 @@ def _erase(fields: dict[str, Any], before: Erased, waited_s: float = 0.0) -> Req
 
     again = RetryMode.ALWAYS if fields.get("check") or fields["dry_run"] else RetryMode.NEVER
     body = encode_fields(fields)
-    return Request(
-        "POST", path("jobs", "erase"), read, body, again, wait_s=_ANSWER_S, then=then, final_code="not_upgraded"
-    )
+    return Request("POST", path("jobs", "erase"), read, body, again, wait_s=_ANSWER_S, then=then)

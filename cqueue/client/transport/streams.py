@@ -11,7 +11,7 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, TypedDict
+from typing import Any, Final, TypedDict
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -32,9 +32,6 @@ from cqueue.client.transport.sends import CONNECT_S_MAX, Lost, NotSent, Response
 from cqueue.client.transport.sessions import AWAITED, KEY, unquoted
 from cqueue.client.values.values import encode
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
-
-if TYPE_CHECKING:
-    from websockets.http11 import Response as Handshake
 
 # -- jobs that wait here ----------------------------------------------------------------------------
 
@@ -232,7 +229,6 @@ class StreamProtocol:
         self.answers: dict[int, SendOutcome | None] = {}
         self._tries = 0
         self._until_s: float | None = None
-        self._takes_awaited = False
 
     @property
     def is_ready(self) -> bool:
@@ -266,10 +262,8 @@ class StreamProtocol:
             "max_size": None,
         }
 
-    def subscription(self, handshake: Handshake | None = None) -> str:
-        """Return the first message of a connection, and note from `handshake` which message fields the node accepts."""
-        fields = "" if handshake is None else handshake.headers.get("X-Cqueue-Message-Fields", "")
-        self._takes_awaited = "awaited" in fields
+    def subscription(self) -> str:
+        """Return the first message of a connection."""
         return encode(_Message("subscribe", _SUBSCRIBE, Raw(self._subscription))).decode()
 
     def request(self, send: Send) -> tuple[int, str]:
@@ -279,7 +273,7 @@ class StreamProtocol:
         message = _Message(verb, self._last_id, Raw(send.body or b"{}"))
         if KEY in send.headers:
             message.key = unquoted(send.headers[KEY])
-        if AWAITED in send.headers and self._takes_awaited:
+        if AWAITED in send.headers:
             message.awaited = int(send.headers[AWAITED])
         self.answers[self._last_id] = None
         return self._last_id, encode(message).decode()

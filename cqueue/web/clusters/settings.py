@@ -81,7 +81,7 @@ def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue | S
             _copy(forwarder, environ, name, is_strict=True)
     except Unavailable as error:
         if isinstance(operation, Spawn):
-            # With this code, workers of all versions store their report and release the job instead of holding it.
+            # With this code, workers store their report and release the job instead of holding it.
             raise Unavailable(error.detail, code="queue_full") from error
         raise
 

@@ -14,7 +14,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from cqueue.core.state.queues import DEFAULTS
-from cqueue.core.types.feature_level import V2_0, level_of, without_ignorable
+from cqueue.core.types.feature_level import level_of, without_ignorable
 from cqueue.core.types.operations import Operation, SetQueue, SetQuota
 from cqueue.core.types.queries import (
     GetLimit,
@@ -140,8 +140,6 @@ class _Comparer:
         state = self._stored(queues.decode_queue, GetQueue(self._name))
         stored = state and declarations.of_queue(state.settings)
         patch = declarations.patch_between(state.settings if state else DEFAULTS, wanted)
-        if level < V2_0:
-            patch = declarations.without_nulls(patch)
         is_new = (
             "push_secret" in given and state and state.secret_digest != sha256(wanted.push_secret.encode()).hexdigest()
         )

@@ -1,7 +1,4 @@
-"""Routes of the limit keys and fairness keys of a queue. docs/reference/api/limits.md is their contract.
-
-A key has routes of its own, so that an older node cannot mistake its pause for that of the whole queue.
-"""
+"""Routes of the limit keys and fairness keys of a queue. docs/reference/api/limits.md is their contract."""
 
 from __future__ import annotations
 

@@ -192,8 +192,6 @@ _TYPES["ScheduleAnswer.job"] = defstruct(
         "__doc__": "The job that is enqueued for each scheduled run. Omitted fields follow the settings of its queue."
     },
 )
-_REQUIRED: Final = frozenset(("StatsAnswer.totals",))
-"""Fields that answers always have, although the client has a default for them because older nodes omit them."""
 _NULLABLE: Final = frozenset(
     (
         "ChangeAnswer.consumer",
@@ -244,7 +242,7 @@ def _field(struct: str, field: FieldInfo, hint: Any) -> tuple[str, Any] | tuple[
     """A field for `defstruct`. Fields that are omitted when they are None are never null."""
     kind = on_wire(hint, field.name, struct)
     default = field.default if field.default_factory is NODEFAULT else field.default_factory()
-    if f"{struct}.{field.name}" in _REQUIRED or default is NODEFAULT:
+    if default is NODEFAULT:
         return field.name, kind
     if default is None and f"{struct}.{field.name}" not in _NULLABLE:
         default = UNSET

@@ -128,12 +128,6 @@ def patch_between(stored: QueueSettings, wanted: QueueSettings) -> Declaration:
     return patch | ({"labels": dict.fromkeys(stored.labels) | wanted.labels} if "labels" in patch else {})
 
 
-def without_nulls(patch: Declaration) -> Declaration:
-    """A patch for feature level 16, at which a default value unsets a retry setting, and a node may refuse `null`."""
-    defaults = msgspec.to_builtins(queues.settings_answer(DEFAULTS))
-    return {name: defaults[name] if value is None else value for name, value in patch.items()}
-
-
 def _shown(settings: QueueSettings) -> Declaration:
     """The settings as a request would set them: an unset retry setting is None."""
     shown: Declaration = msgspec.to_builtins(queues.settings_answer(settings))

@@ -1,7 +1,4 @@
-"""Reads `Prefer: return=minimal` (RFC 7240), with which a client avoids downloading the steps of a job.
-
-It is a header because older nodes ignore it, whereas they refuse an unknown query parameter.
-"""
+"""Reads `Prefer: return=minimal` (RFC 7240), with which a client avoids downloading the steps of a job."""
 
 from __future__ import annotations
 

@@ -179,7 +179,7 @@ def _skipped(schedule: Schedule) -> models.SkippedSlot | None:
     why = schedule.skipped
     if not why:
         return None
-    # Clients of older versions know only two values of `why`.
+    # The API allows only two values of `why`, so a duplicate is an overlap with a flag.
     return SkippedAnswer(shown_time(schedule.skipped_ms), "overlap" if why == "duplicate" else why, why == "duplicate")
 
 

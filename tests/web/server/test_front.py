@@ -380,12 +380,6 @@ def test_a_client_that_does_not_accept_gzip_gets_plain_answers(web: Web, accepte
     assert len(json.loads(reply.body)["jobs"]) == 100
 
 
-def test_clients_that_cannot_read_gzip_get_plain_answers(web: Web) -> None:
-    """Earlier versions of `AsyncClient` accept it by mistake."""
-    web.given_jobs(100)
-    assert "Content-Encoding" not in get(web, "/jobs", user_agent="Python/3.11 aiohttp/3.9.5").headers
-
-
 @pytest.mark.parametrize("path", ["/jobs", "/jobs/1", "/docs/favicon-32x32.png", "/livez"])
 def test_short_answers_and_images_are_not_compressed(web: Web, path: str) -> None:
     """It would not pay."""

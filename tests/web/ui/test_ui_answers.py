@@ -87,19 +87,6 @@ def test_the_dialog_does_not_open_over_a_page_to_which_the_user_has_moved_on(q, 
     expect(dialog).to_have_count(0)
 
 
-def test_below_level_17_the_node_refuses_the_number_and_the_page_sends_the_plain_name(start_node, open_page):
-    node = start_node(hold_level=16)
-    with Client(node.url) as client:
-        client.enqueue()
-        client.release(client.dequeue(), wait_for="approval")
-        refused = node.ask("POST", "/jobs/1/answer", {"name": "approval#1", "value": 1})
-        assert refused.body["code"] == "not_upgraded"
-        dialog = open_dialog(open_page(f"{node.url}/ui#/jobs/1"), ANSWER)
-        send(dialog, "true")
-        expect(dialog).to_have_count(0)
-        assert [(step.name, step.value) for step in client.get(1).steps] == [("approval", True)]
-
-
 def test_each_name_of_a_wait_is_offered_and_none_is_chosen(q, open_page):
     app, dialog = start(q, open_page, decide_twice)
     expect(dialog.get_by_label("Name").locator("option")).to_have_text(["choose…", "approved", "rejected"])

@@ -36,7 +36,7 @@ def test_a_worker_logs_once_why_a_node_refuses_its_dequeues_and_resumes_after_th
 
 def test_a_worker_takes_no_jobs_while_its_check_ins_show_a_low_level(wording):
     async def script(line):
-        line.advice = {"level": 15, "watch": False}
+        line.advice = {"level": 16, "watch": False}
         line.start(work)
         await sleep(30)
         line.add(0)

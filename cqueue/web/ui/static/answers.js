@@ -26,8 +26,8 @@ const KINDS = {
     text: () => "waits for the next try of this failed step. Your value becomes its result, and it does not run again.",
   },
 };
-/** Refusals of `NAME#1` that may be about the number: an old cluster, a long name, or an earlier wait for any name. */
-const OF_THE_NUMBER = ["not_upgraded", "invalid_field", "step_exists"];
+/** Refusals of `NAME#1` that may be about the number: a long name, or an earlier wait for any name. */
+const OF_THE_NUMBER = ["invalid_field", "step_exists"];
 /** A job with one of these statuses still has its waits, and stores an answer for a redrive. */
 const ENDED = ["DEAD", "CANCELLED", "EXPIRED"];
 
@@ -158,7 +158,7 @@ async function sendTo(name, value, job, path, check) {
   if (number > 1) return send(`${name}#${number}`);
   try {
     const answered = await send(`${name}#1`);
-    // A node of version 1.7 stores the number as a part of the name, which ends no wait.
+    // If the job has a step or a wait that is itself named `NAME#1`, the node keeps the number as a part of the name.
     if (hasStep(answered, name)) return answered;
   } catch (error) {
     if (!OF_THE_NUMBER.includes(error.code)) throw error;

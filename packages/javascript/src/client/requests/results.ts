@@ -117,7 +117,7 @@ function clusterOf(id: number): number {
   return Math.floor(id / IDS_EACH);
 }
 
-/** For a request that only saves other requests. An older node refuses it, and the jobs are then read one by one. */
+/** For a request that only saves other requests. If it is refused, `client.result` finds the job with the error. */
 async function unlessRefused<Value>(request: Promise<Value>): Promise<Value | undefined> {
   try {
     return await request;
