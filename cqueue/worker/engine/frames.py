@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
 from functools import cached_property
@@ -57,7 +58,7 @@ class Frames:
 
     def __init__(self, tasks: Collection[asyncio.Task[Any]], at_s: float) -> None:
         self.at_s = at_s
-        self._threads = stacks.current_frames()
+        self._threads = _other_threads()
         self._texts: dict[object, tuple[str, object]] = {}
         """Measured: this saves half of the time if many jobs wait at one place. The frames keep the ids in use."""
         self._by_run: dict[object, str] = {}
@@ -97,6 +98,13 @@ class Frames:
         return {pools.call_in(frame): frame for frame in self._threads.values()}
 
 
+def _other_threads() -> dict[int, FrameType]:
+    """The innermost frame of each other thread. A caller's own frame would form a cycle that keeps all frames alive."""
+    frames = stacks.current_frames()
+    frames.pop(threading.get_ident(), None)
+    return frames
+
+
 def _stack_above(innermost: FrameType | None) -> list[FrameType]:
     return list(stacks.outwards(innermost))[::-1]
 
@@ -114,7 +122,7 @@ def _stack_of_task(task: asyncio.Task[Any]) -> list[FrameType]:
         return list(_awaiting_frames(coroutine))
     # Only its thread knows what a running coroutine has called.
     outermost = coroutine.cr_frame
-    for innermost in stacks.current_frames().values():
+    for innermost in _other_threads().values():
         if outermost in (stack := _stack_above(innermost)):
             return stack[stack.index(outermost) :]
     return list(_awaiting_frames(coroutine))
