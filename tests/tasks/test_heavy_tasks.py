@@ -185,7 +185,7 @@ def test_the_main_thread_continues_after_a_batch_was_interrupted(q, start_worker
     jobs = [*add(q, "parse"), *add(q, "limited", "limited", how="loops"), *add(q, "embed", "parse")]
     start_worker("--concurrency", "1")
     before, *interrupted, batch, plain = ended(q, jobs)
-    assert [job.errors[0].error for job in interrupted] == [f"{TIMED_OUT}1 s"] * 2
+    assert [job.errors[0].error.splitlines()[0] for job in interrupted] == [f"{TIMED_OUT}1 s"] * 2
     assert before.result == batch.result == plain.result
 
 

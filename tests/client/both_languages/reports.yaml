@@ -98,7 +98,7 @@
     - {cancel: [$waiting]}
     - {cancel: [$cancelled]}
     - {hear: {any_order: [lease_lost, cancelled]}}
-    - {log: [$cancelled], eventually: true, gives: {lines: [{text: stopped}]}}
+    - {log: [$cancelled], eventually: true, gives: {lines: {like: '"text": "stopped"[^}]*\}\]$'}}}
     - {go: true}
     - {wait: [$cancelled], gives: {status: CANCELLED}}
     - {wait: [$waiting], gives: {status: CANCELLED}}

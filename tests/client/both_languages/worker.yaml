@@ -141,7 +141,8 @@
     - {hear: [began]}
     - {cancel: [$deaf]}
     - {wait: [$deaf], gives: {status: CANCELLED, result: late, errors: []}}
-    - {log: [$deaf], gives: {lines: [{text: cleaned up}]}}
+    # Python first logs where the handler was at the cancel.
+    - {log: [$deaf], gives: {lines: {like: '"text": "cleaned up"[^}]*\}\]$'}}}
     - {enqueue: [1, {queue: $queue, type: steps}], as: steps}
     - {hear: [began]}
     - {cancel: [$steps]}
