@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from itertools import chain, islice, pairwise
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
@@ -37,7 +37,6 @@ from cqueue.archive.folder import (
     frame,
     time_after,
 )
-from cqueue.core.snapshots import PAUSED_FORMAT
 from cqueue.errors import CqueueError, Unavailable, Unusable
 from cqueue.raft import snapshots
 from cqueue.raft.clock import Clock
@@ -59,8 +58,6 @@ FILE_S_MAX: Final = 60.0
 MISSES_MAX: Final = 5
 """How many nodes are asked for the folder's last entry before a new chain begins."""
 _PIECE_BYTES: Final = 1024 * 1024
-_FORMAT_AT: Final = snapshots.HEADER_BYTES + 3
-"""Where a backup has the format of its state: after the three bytes with which a long msgpack array begins."""
 
 
 class Source(Protocol):
@@ -83,7 +80,6 @@ class Archiver:
     _cause: why the next chain has to begin. _log: the open log, whose number is `_number`.
     _replay_s, _snapshot_ms: the time to replay the entries since the last snapshot, and that snapshot's log time.
     _snapshot_index: the entry after which the last snapshot's log begins. Without later entries, no snapshot is due.
-    _is_paused: whether the last snapshot has a paused state. Version 0.9 cannot read it, so another follows the resume.
     _idle_ms: the log time of the last read, if that read found no new entries and the folder does not say so yet.
 
     Args:
@@ -119,7 +115,7 @@ class Archiver:
         self._finish_at_s: float | None = None
         self._delete_at_s = clock.monotonic_s() + DELETE_EVERY_S
         self._snapshot_ms = self._snapshot_index = self._misses = self._idle_ms = 0
-        self._has_started = self._is_paused = False
+        self._has_started = False
 
     def _start(self) -> None:
         """Delete old files before anything is written, because the disk may be full. Then continue the folder."""
@@ -140,7 +136,6 @@ class Archiver:
             log.warning("archive_damaged", why=error.detail)
             return
         self._snapshot_ms, self._snapshot_index = newest.start.time_ms, newest.start.position.index
-        self._is_paused = _has_paused_state(newest.snapshot)
         if newest.start.cause and newest.number == folder.last and folder.last not in folder.logs:
             self._begin_log(newest.start, newest.number)  # the last archiver ended between a snapshot and its log
             return
@@ -203,8 +198,7 @@ class Archiver:
     def _needs_snapshot(self, page: LogPage, end: Head) -> bool:
         age_ms_max = min(SNAPSHOT_MS_MAX, self._keep_ms or SNAPSHOT_MS_MAX)
         is_old = end.position.index > self._snapshot_index and page.time_ms - self._snapshot_ms > age_ms_max
-        is_resumed = self._is_paused and not page.is_paused
-        return is_old or is_resumed or self._replay_s > REPLAY_S_MAX
+        return is_old or self._replay_s > REPLAY_S_MAX
 
     def _miss(self, page: LogPage, position: Position) -> None:
         """Handle a node that lacks the folder's last entry: ask the next node, and in the end give up the chain."""
@@ -280,7 +274,6 @@ class Archiver:
         # The page is a little newer than the snapshot. So a moment from the head's time on includes the snapshot.
         head = Head(Position.of(origin, page.entries[0]), page.time_ms, cause)
         _write(self._folder.file(number, SNAPSHOT), chain([beginning(head)], map(frame, chain([first], parts)), [END]))
-        self._is_paused = _has_paused_state(Reader(self._folder.file(number, SNAPSHOT)))
         log.info("archive_snapshot_made", number=number, index=index)
         return head
 
@@ -312,11 +305,6 @@ class Archiver:
         older = filter(lambda pair: pair[1] <= first, pairwise(heads))
         replaced = [range(a, b) for a, b in older if heads[b].replaces(heads[a])]
         _remove(folder, old, replaced)
-
-
-def _has_paused_state(snapshot: Reader) -> bool:
-    _head, first = islice(snapshot.frames(), 2)
-    return first[_FORMAT_AT] == PAUSED_FORMAT
 
 
 def _remove(folder: Folder, old: dict[Path, int], replaced: list[range]) -> None:

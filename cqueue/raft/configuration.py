@@ -29,7 +29,6 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import astuple
 
 from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.log_entry import UnreadableEntry
@@ -173,10 +172,7 @@ _decode = msgspec.msgpack.Decoder(Configuration).decode
 
 def encode_members(configuration: Configuration | None) -> bytes:
     """Encode a configuration; None becomes empty bytes."""
-    if configuration is None:
-        return b""
-    # Versions before 0.8 refuse the last field.
-    return _encode(configuration if configuration.cluster else astuple(configuration)[:-1])
+    return b"" if configuration is None else _encode(configuration)
 
 
 def decode_members(data: bytes) -> Configuration | None:

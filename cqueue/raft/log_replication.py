@@ -54,10 +54,9 @@ class _Outgoing:
     def is_lost(self, answer: messages.SnapshotReceived, now_s: float) -> bool:
         """Whether an answer with the old offset shows that the last piece is no longer under way.
 
-        Messages arrive in order, so the answer to a later heartbeat does. Versions before 1.3 do not say which message
-        they answer.
+        Messages arrive in order, so the answer to a later heartbeat does.
         """
-        return bool(answer.get("sent_s", now_s) > self.sent_s) and now_s - self.sent_s >= PIECE_AGAIN_S
+        return answer["sent_s"] > self.sent_s and now_s - self.sent_s >= PIECE_AGAIN_S
 
 
 @dataclass(slots=True)
@@ -77,7 +76,7 @@ class LogReplication(Histories):
     _learners: nodes that receive the log and do not count toward a majority.
     _answered_s: {follower: when it last answered}. Unlike a sign of life, an answer waits for the link and the disk.
     _rewinds: {follower: how often this leader has changed the place from which it sends}. Messages carry the number.
-    _leader_rewinds: that number in the last message of this node's leader; None from versions before 1.3.
+    _leader_rewinds: that number in the last message of this node's leader.
     _catching_up: the followers that were sent a snapshot, and have not been sent all committed entries since.
     _window_from: {follower: index after which sent entries count as unacknowledged}.
     _sent_commit: {follower: the commit index it was last sent}.
@@ -101,7 +100,7 @@ class LogReplication(Histories):
     _unsent_commit = False
     _answered_s: dict[Peer, float]
     _rewinds: Counter[Peer]
-    _leader_rewinds: int | None = None
+    _leader_rewinds = 0
     _catching_up: set[Peer]
     _window_from: dict[Peer, int]
     _sent_commit: dict[Peer, int]
@@ -228,7 +227,7 @@ class LogReplication(Histories):
 
         PySyncObj's acknowledgements carry no term, so one for another term's log would count.
         """
-        if not self.is_leader or message.get("term") != self.term:
+        if not self.is_leader or message["term"] != self.term:
             return False
         if node not in self._peers and node not in self._learners:
             return False
@@ -243,7 +242,7 @@ class LogReplication(Histories):
         committed any more, and none recovers. In a cluster of two they count, as the follower needs only the leader's
         log.
         """
-        return bool(message.get("counts", True)) or len(self._peers) == 1
+        return message["counts"] or len(self._peers) == 1
 
     def _majority_answered_s(self, now_s: float) -> float:
         """Until when a majority has answered this leader, on the monotonic clock."""
@@ -268,7 +267,7 @@ class LogReplication(Histories):
         if self._is_answer(node, message):
             next_index = message["next_node_idx"]
             self._recovering[node] = message["life"]
-            if message.get("idle"):
+            if message["idle"]:
                 self._idle.add(node)
             else:
                 self._idle.discard(node)
@@ -300,8 +299,7 @@ class LogReplication(Histories):
 
         The follower refuses every message that was sent behind a gap. Each refusal would repeat a whole window.
         """
-        rewinds = refusal.get("rewinds")
-        return rewinds is not None and bool(rewinds < self._rewinds[node])
+        return refusal["rewinds"] < self._rewinds[node]
 
     def _commit_replicated(self) -> None:
         """Commit the entries of this term that a majority has on disk, with or without this leader (3.6.2, 10.2.1)."""
@@ -318,7 +316,7 @@ class LogReplication(Histories):
 
     def _note_leader(self, node: Peer, message: messages.FromLeader) -> None:
         super()._note_leader(node, message)
-        self._leader_rewinds = message.get("rewinds")
+        self._leader_rewinds = message["rewinds"]
 
     def _on_append_entries(self, node: Peer, message: messages.AppendEntries) -> bool:
         if self._is_outdated(node, message) or self._refuses_history(node, message):
@@ -542,8 +540,8 @@ class LogReplication(Histories):
             self._stop_receiving()
         else:
             counts = self._recovery is None
-            echo = {"sent_s": message["sent_s"]} if "sent_s" in message else {}
-            self._send(node, "snapshot_received", index=index, offset=incoming.offset, counts=counts, **echo)
+            sent_s = message["sent_s"]
+            self._send(node, "snapshot_received", index=index, offset=incoming.offset, counts=counts, sent_s=sent_s)
         return False
 
     def _stop_receiving(self) -> None:

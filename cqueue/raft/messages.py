@@ -2,7 +2,8 @@
 
 A message is a MessagePack map with its `type`, the sender's `term`, and the fields that `FIELDS` has for that type.
 Messages are dictionaries, because PySyncObj reads and writes some of them. Any message may be lost. A node ignores
-unknown types and fields, so a new version may add both, but the new field must be `NotRequired`.
+unknown types and fields, so a new version may add both. A new field is `NotRequired` while a version without it can be
+a peer. The oldest such version is 2.0; of an older one, a node reads only enough to refuse it (see `origins`).
 
 Two terms recur. A node is *recovering* while it has lost its data, and may neither vote nor count toward a majority.
 A field `life` of Raft has an *incarnation*, which is the id of a node's data. DESIGN.md explains both.
@@ -30,18 +31,19 @@ class WithLogEnd(InTerm):
 class WithClocks(InTerm):
     """A message from which a node learns the time after a restart. Both fields are in ms since the Unix epoch.
 
-    log_ms: the time of the log. If it is None or absent, the sender does not know that time.
-    wall_ms: the sender's own clock. It is absent before version 1.3, and that clock then counts in no median.
+    log_ms: the time of the log. If it is None, the sender does not know that time.
+    wall_ms: the sender's own clock.
     """
 
-    log_ms: NotRequired[int | None]
-    wall_ms: NotRequired[int]
+    log_ms: int | None
+    wall_ms: int
 
 
 class Forwarded(TypedDict):
     """A request that a follower passes to the leader.
 
-    sent_ms: the log's time at the sending, so that the leader drops a late request. If absent, it is never late.
+    sent_ms: the log's time at the sending, so that the leader drops a late request. The tick that a recovering
+        node asks for lacks the field, and is never late.
     """
 
     sent_ms: NotRequired[int]
@@ -51,7 +53,7 @@ class Forwarded(TypedDict):
 
 
 class Greeting(WithLogEnd):
-    """The first message of a connection, from version 0.8 on. claim: an `origins.Claim` about the sender's data."""
+    """The first message of a connection. claim: an `origins.Claim` about the sender's data."""
 
     claim: Any
 
@@ -61,16 +63,16 @@ class Introduction(WithClocks):
 
     configuration: the encoded members that are in effect for the sender.
     level: the highest feature level that the sender supports.
-    hold: the sender's `--hold-level`. If it is 0, or absent as before version 1.0, the sender holds no level.
-    life: the sender's incarnation. It is absent before version 0.4, and outdated data is then not noticed.
-    tickets: present if the sender answers a `ProposalQuery`, as from version 1.3 on. Its value is not read.
+    hold: the sender's `--hold-level`. If it is 0, the sender holds no level.
+    life: the sender's incarnation.
+    tickets: always True. Only version 2.0 reads it, which would otherwise repeat its proposals instead of asking.
     """
 
     configuration: bytes
     level: int
-    hold: NotRequired[int]
-    life: NotRequired[int]
-    tickets: NotRequired[bool]
+    hold: int
+    life: int
+    tickets: bool
 
 
 class OtherHistory(InTerm):
@@ -95,10 +97,7 @@ class PreVoteGranted(WithClocks):
 
 
 class GivingWay(InTerm):
-    """A leader with slow links is about to hand over. tried: the members that have had a turn, with the successor.
-
-    Versions before 1.4 ignore this message, and keep leading.
-    """
+    """A leader with slow links is about to hand over. tried: the members that have had a turn, with the successor."""
 
     tried: list[str]
 
@@ -112,14 +111,12 @@ class RecoveryQuery(InTerm):
 class RecoveryAnswer(InTerm):
     """Answers the `RecoveryQuery` with the same `round`.
 
-    recovering: whether the sender is recovering, too. This version does not read the field.
     is_empty: whether the sender has no entries and has never voted. If all members say so, the cluster is new.
     last_index: the end of the sender's log. The recovery needs a later entry of a leader.
     leads: whether the sender leads, and its `members` are committed.
     """
 
     round: int
-    recovering: bool
     is_empty: bool
     last_index: int
     leads: bool
@@ -133,13 +130,13 @@ class FromLeader(InTerm):
     """A message that also serves as a heartbeat.
 
     commit_index: the leader's commit index.
-    rewinds: how often the leader has gone back in its log for this follower. It is absent before version 1.3.
+    rewinds: how often the leader has gone back in its log for this follower.
     log_ms: the time of the log. served_ms: the log's time at which the cluster last served; see `outages`. Snapshots
-        and the oldest versions lack these two fields, and the follower then keeps the times that it knows.
+        lack these two fields, and the follower then keeps the times that it knows.
     """
 
     commit_index: int
-    rewinds: NotRequired[int]
+    rewinds: int
     log_ms: NotRequired[int]
     served_ms: NotRequired[int]
 
@@ -158,13 +155,9 @@ class AppendEntries(FromLeader):
 
 
 class FromFollower(InTerm):
-    """Shows the leader that a follower is alive.
+    """Shows the leader that a follower is alive. counts: False while the follower is recovering."""
 
-    counts: False while the follower is recovering. Only a `SnapshotReceived` of an old version may lack the field, and
-        that follower then counts.
-    """
-
-    counts: NotRequired[bool]
+    counts: bool
 
 
 class Acknowledgement(FromFollower):
@@ -174,27 +167,26 @@ class Acknowledgement(FromFollower):
     success: whether the follower's log matches the leader's log before that index.
     reset: whether the leader has to continue at that index.
     life: the incarnation of a recovering follower, and otherwise 0.
-    idle: whether no client of the follower waits for the log, so that `committed` may come late. If absent,
-        as before version 0.9, each commit is announced at once.
-    rewinds: with `reset`, the number in the refused message, so that the leader goes back only once for each gap. If
-        the field is None or absent, the leader always goes back.
+    idle: whether no client of the follower waits for the log, so that `committed` may come late.
+    rewinds: the number in the refused message, so that the leader goes back only once for each gap. It is present if
+        and only if `reset` is set.
     """
 
     next_node_idx: int
     success: bool
     reset: bool
     life: int
-    idle: NotRequired[bool]
-    rewinds: NotRequired[int | None]
+    idle: bool
+    rewinds: NotRequired[int]
 
 
 class Alive(FromFollower):
     """Says that an answer will come, although the link or the follower's disk is slow.
 
-    is_full: whether a message of the leader arrives slowly. If the field is absent, the link counts as free.
+    is_full: whether a message of the leader arrives slowly.
     """
 
-    is_full: NotRequired[bool]
+    is_full: bool
 
 
 class UpToIndex(InTerm):
@@ -209,7 +201,7 @@ class InstallSnapshot(FromLeader):
     These three numbers are 0 while the leader has no snapshot to send.
 
     data: the piece at `offset`; empty in a heartbeat.
-    sent_s: the leader's monotonic clock, which the follower returns. It is absent before version 1.3.
+    sent_s: the leader's monotonic clock, which the follower returns.
     """
 
     index: int
@@ -217,18 +209,18 @@ class InstallSnapshot(FromLeader):
     bytes: int
     offset: int
     data: Any
-    sent_s: NotRequired[float]
+    sent_s: float
 
 
 class SnapshotReceived(FromFollower):
     """The follower has the first `offset` bytes of the snapshot with `index`.
 
-    sent_s: that of the answered message. If the field is absent, the leader repeats a piece after a fixed time.
+    sent_s: that of the answered message, which shows the leader whether a piece is lost.
     """
 
     index: int
     offset: int
-    sent_s: NotRequired[float]
+    sent_s: float
 
 
 # -- proposals ---------------------------------------------------------------------------------
@@ -299,18 +291,17 @@ class Digest(Numbered):
 class Summaries(TypedDict):
     """summaries: (term, index, `divergence.summary_of` the sender's state at that entry).
 
-    equal: the members whose whole states were equal in the leader's last comparison. If the field is absent, as before
-        version 0.9, no states are known to be equal.
+    equal: the members whose whole states were equal in the leader's last comparison.
     """
 
     summaries: list[tuple[int, int, dict[str, int]]]
-    equal: NotRequired[list[str]]
+    equal: list[str]
 
 
 class WaitsWanted(Numbered):
-    """Asks which consumers wait for jobs of these `types`. Before version 0.7, the field is absent, and means []."""
+    """Asks which consumers wait for jobs of these `types`, or of any type if the list is empty."""
 
-    types: NotRequired[list[str]]
+    types: list[str]
 
 
 class Waits(Numbered):
@@ -345,7 +336,7 @@ class DiskSpace(TypedDict):
 
 
 class MemoryReport(TypedDict):
-    """The sender's memory, from version 0.6 on: its limit, what its replica uses, and what is free."""
+    """The sender's memory: its limit, what its replica uses, and what is free."""
 
     limit_bytes: int
     used_bytes: int
@@ -359,7 +350,7 @@ class ArchiverProgress(TypedDict):
 
 
 class Workers(TypedDict):
-    """teams: the encoded records of the sender's workers that have changed, from version 1.0 on; see `roster`."""
+    """teams: the encoded records of the sender's workers that have changed; see `roster`."""
 
     teams: bytes
 
@@ -373,9 +364,6 @@ class Locations(TypedDict):
 class MemberReport(TypedDict):
     """A member's `version`, its `applied` index, and the `codes` of its own problems, for the status.
 
-    An absent field gives no problem in the status. The first four fields are new in version 0.9, the next two in 1.2,
-    and the last in 1.3.
-
     errors: the events of the member's recurring errors. process: a random id of the member's process.
     reaches: whether the member reaches each other member. duplicated: the members that it sees running twice.
     expiries: {code: detail} for its credentials that expire. ahead_ms: how far the log's time is ahead of its clock.
@@ -385,13 +373,13 @@ class MemberReport(TypedDict):
     version: str
     applied: int
     codes: list[str]
-    errors: NotRequired[list[str]]
-    process: NotRequired[int]
-    reaches: NotRequired[dict[str, bool]]
-    duplicated: NotRequired[list[str]]
-    expiries: NotRequired[dict[str, str]]
-    ahead_ms: NotRequired[int]
-    slow_links: NotRequired[dict[str, int]]
+    errors: list[str]
+    process: int
+    reaches: dict[str, bool]
+    duplicated: list[str]
+    expiries: dict[str, str]
+    ahead_ms: int
+    slow_links: dict[str, int]
 
 
 FIELDS: Final[dict[str, type]] = {

@@ -4,7 +4,8 @@ Raft takes two logs for equal if they have the same term at the same index. That
 each connection begins with the origins of both nodes, and Raft learns of the connection only if they match. To Raft, a
 node of another origin is down: it gets no votes or entries, and cannot disturb an election. DESIGN.md has the reasons.
 
-A node that needs a feature level below `LEVEL_MIN` is kept apart in the same way.
+A node that needs a feature level below `LEVEL_MIN` is kept apart in the same way. Its `Introduction` shows that, so
+Raft gets no other message of a node before that one.
 """
 
 from __future__ import annotations
@@ -135,7 +136,10 @@ class Origins:
             self._compare(node, msgspec.convert(message["claim"], Claim))
         elif kind == "configuration" and self._claims[node] is None:  # versions before 0.8 begin with this message
             self.admits_version(node, cast("Introduction", message))
-        return self._raft.is_connected(node)
+        if kind == "configuration":
+            return self._raft.is_connected(node)
+        # A proposal or a sign of life can overtake the introduction, and may come from a version that is too old.
+        return self._raft.level_max_of(node.id) is not None
 
     def admits_version(self, node: Peer, message: Introduction) -> bool:
         """Return whether Raft may keep using the connection to `node`, and hide the connection if not."""
@@ -264,13 +268,16 @@ class Origins:
 
 
 def _why_outdated(node_id: str, message: Introduction, level_min: int) -> str | None:
-    """Why the sender of `message` cannot share a cluster with this node; None if it can."""
+    """Why the sender of `message` cannot share a cluster with this node; None if it can.
+
+    The message may come from any version. All of them send `level`, but the oldest ones lack other fields.
+    """
     remedy = "or stop all nodes, and start them with this version; see docs/production/upgrading.md"
     if message["level"] < level_min:
-        return f"{node_id} runs a version before 1.7. Upgrade all nodes to version 1.7 first, {remedy}"
+        return f"{node_id} runs a version before 2.0. Upgrade all nodes to version 2.0 first, {remedy}"
     theirs = decode_members(message["configuration"])
     has_risen = theirs is not None and theirs.level >= level_min  # then the node's hold has no effect
-    if 0 < message.get("hold", 0) < level_min and not has_risen:
+    if 0 < message["hold"] < level_min and not has_risen:
         return (
             f"{node_id} holds the feature level at {message['hold']}, but this version needs level {level_min}. "
             f"Restart that node without --hold-level, {remedy}"

@@ -59,7 +59,7 @@ class Meta(Struct, array_like=True):
     members: the encoded configuration as of `members_index`; later entries may hold newer configurations.
     incarnation: the id of this node's data, unique among all nodes and their restarts. It is 0 until it is set.
     first, last: the indexes of the first and the last entry. Both are 0 if the log is empty.
-    origin: where the data comes from. Versions before 0.8 ignore this field.
+    origin: where the data comes from. Journals of versions before 0.8 lack this field.
     """
 
     node: str

@@ -72,7 +72,7 @@ class SignsOfLife(LogReplication):
     def _on_alive(self, node: Peer, message: messages.Alive) -> bool:
         if self.is_leader and message["term"] == self.term:
             self._note_alive(node, counts=message["counts"])
-            if message.get("is_full"):
+            if message["is_full"]:
                 self._transport.slow_links.note_full(node.id, self._clock.monotonic_s())
         return False
 

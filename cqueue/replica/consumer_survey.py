@@ -75,7 +75,7 @@ class ConsumerSurvey:
             survey.request.answer(ipc.RESULT, self._consensus.applied_index, ipc.encode(found))
 
     def _on_wanted(self, node_id: str, message: messages.WaitsWanted) -> None:
-        waits = self._waits(message.get("types", []))
+        waits = self._waits(message["types"])
         self._consensus.send_message(node_id, "waits", number=message["number"], waits=waits)
 
     def _on_waits(self, node_id: str, message: messages.Waits) -> None:

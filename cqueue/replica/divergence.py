@@ -101,9 +101,10 @@ class DivergenceWatch:
         self._send_at_s = now_s + SEND_S
         summaries = [(*place, summary) for place, summary in (self._checkpoint | self._present(state)).items()]
         connected = [node_id for node_id, is_connected in self._consensus.peer_states if is_connected]
+        message: messages.Summaries = {"summaries": summaries, "equal": sorted(self._equal)}
         for node_id in connected:
-            self._consensus.send_message(node_id, "state_summaries", summaries=summaries, equal=sorted(self._equal))
-        self._on_summaries(self._consensus.node_id, {"summaries": summaries})
+            self._consensus.send_message(node_id, "state_summaries", **message)
+        self._on_summaries(self._consensus.node_id, message)
 
     def _forget_disconnected(self) -> None:
         """A member may return with other data, as after a rejoin, so its earlier summaries must not count."""
@@ -134,7 +135,7 @@ class DivergenceWatch:
 
     def _on_summaries(self, node_id: str, message: messages.Summaries) -> None:
         if node_id == self._consensus.leader_id != self._consensus.node_id:
-            self._equal = set(message.get("equal", ()))
+            self._equal = set(message["equal"])
         for term, index, summary in message["summaries"]:
             known = self._known.setdefault((term, index), {})
             known[node_id] = summary

@@ -36,7 +36,8 @@ class LogPage(Struct):
     origin: changes with a restore or a forced bootstrap. applied_index: the end of the node's applied log.
     time_ms: the log's present time, which is not before the time of any applied entry.
     entries: the requested entry, by which the reader recognises its log, and later ones; empty if the node lacks it.
-    replay_s: about how long the later entries took to apply. is_paused: whether a restore has paused everything.
+    replay_s: about how long the later entries took to apply.
+    is_paused: whether a restore has paused everything. Only an archiver of version 2.0 reads it.
     """
 
     origin: str

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cqueue.archive import archiver, folder, moments
+from cqueue.archive import archiver, folder
 from cqueue.cli.nodes.archive import _Nodes
 from cqueue.core import state_machine
 from cqueue.core.snapshots import RESTORE_SKIPS
@@ -347,20 +347,6 @@ def test_an_export_names_a_job_that_was_added_again_after_an_earlier_restore(arc
         archived.wait(1.0)
         replace_cluster(archived, restores * RESTORE_SKIPS)
     assert named(archived.path, "--at", "2001-01-01") == [str(RESTORE_SKIPS)]
-
-
-@pytest.mark.parametrize("restarts", [False, True])
-def test_the_archiver_follows_a_paused_snapshot_with_another_after_the_resume(archived, restarts):
-    moments.pause_all(archived.replica.machine.state)
-    archived.archiver._replay_s = archiver.REPLAY_S_MAX + 1
-    archived.catch_up()
-    if restarts:
-        archived.stop()
-    archived.do(ops.ResumeAll())
-    for _ in range(3):
-        archived.catch_up()
-    paths = folder.Folder(archived.path).snapshots.values()
-    assert [moments.snapshot_numbers(path, "format") for path in paths] == [[3], [4], [3]]
 
 
 def test_the_checklist_concludes_only_the_last_attempts_that_have_succeeded(archived, tmp_path):

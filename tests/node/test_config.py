@@ -91,7 +91,7 @@ def test_every_setting_can_come_from_a_flag_a_variable_or_the_file(tmp_path: Pat
         "log_format": "json",
         "access_log": True,
         "workers": 3,
-        "hold_level": 16,
+        "hold_level": 17,
         "raft_addr": "node1:4000",
         "raft_listen": "0.0.0.0:4001",
         "peers": "node2:4000,node3:4000",
@@ -323,6 +323,7 @@ def test_a_missing_or_unreadable_settings_file_is_refused(tmp_path: Path, wordin
         {"raft_addr": ""},
         {"peers": "node2:4000,node2:4000"},
         {"peers": "node2:4000,node1:4000"},
+        {"hold_level": "16"},
     ],
 )
 def test_invalid_cluster_settings_are_refused(change: Mapping[str, str], wording) -> None:

@@ -18,7 +18,7 @@ from cqueue.core.types import log_entry
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.raft.configuration import MEMBERS, Configuration, Origin, encode_members
 from cqueue.raft.file_log_store import FileStore
-from cqueue.raft.messages import Message
+from cqueue.raft.messages import FIELDS, Message
 from cqueue.raft.node import FULL_TICK_S, Consensus
 from cqueue.raft.origins import Claim
 from cqueue.raft.pysyncobj_base import GREETING, REGULAR, HoldingTransport, Peer, Timing
@@ -185,8 +185,25 @@ class Member:
         return [(to, *map(message.get, fields)) for to, message in messages if message["type"] == kind]
 
     def read(self, sender: str, kind: str, **fields: Any) -> None:
-        """Let the node read a message, by default of its own term."""
-        message = msgspec.msgpack.encode({"type": kind, "term": self.raft.term, **fields})
+        """Let the node read a message, by default of its own term, and from a healthy peer with the same clock."""
+        usual = {
+            "counts": True,
+            "hold": 0,
+            "idle": False,
+            "is_full": False,
+            "rewinds": self.raft._rewinds[Peer(sender)],
+            "sent_s": self.clock.monotonic_s(),
+            "wall_ms": self.clock.wall_ms(),
+        }
+        if kind in {"configuration", "pre_vote_granted"}:
+            usual["log_ms"] = None
+        declared = FIELDS[kind].__annotations__ if kind in FIELDS else {}
+        usual = {name: value for name, value in usual.items() if name in declared}
+        message = msgspec.msgpack.encode({"type": kind, "term": self.raft.term, **usual, **fields})
+        self.read_bytes(sender, message)
+
+    def read_bytes(self, sender: str, message: bytes) -> None:
+        """Let the node read an encoded message as it is."""
         with self.disk.in_use():
             self.wire._onMessageReceived(Peer(sender), msgspec.msgpack.decode(message))
 

@@ -125,11 +125,12 @@ DAY_MS = 24 * HOUR_MS
     ],
 )
 def test_the_first_leader_starts_at_the_lower_median_of_the_plausible_clocks(own_ms, others_ms, starts_ms) -> None:
-    """All times count from the newest entry. None is a member of version 1.2."""
+    """All times count from the newest entry. None is a member whose clock is unknown."""
     newest_ms, clock = 1_000_000, LeaderClock(WallClock(own_ms))
     clock.note_wall_clock("not connected", newest_ms + 1)
     for number, wall_ms in enumerate(others_ms):
-        clock.note_wall_clock(str(number), wall_ms and newest_ms + wall_ms)
+        if wall_ms is not None:
+            clock.note_wall_clock(str(number), newest_ms + wall_ms)
     clock.lead(newest_ms, [str(number) for number in range(len(others_ms))])
     assert clock.now_ms() == newest_ms + starts_ms
 
@@ -154,6 +155,7 @@ def test_the_time_catches_up_only_with_a_majority_of_all_members(own_ms, others_
     clock = LeaderClock(WallClock(own_ms))
     clock.follow(1_000_000)
     for number, wall_ms in enumerate(others_ms):
-        clock.note_wall_clock(str(number), None if wall_ms is None else 1_000_000 + wall_ms)
+        if wall_ms is not None:
+            clock.note_wall_clock(str(number), 1_000_000 + wall_ms)
     assert clock.catch_up([str(number) for number in range(len(others_ms))]) == bool(jump_ms)
     assert clock.now_ms() == 1_000_000 + jump_ms

@@ -43,10 +43,11 @@ def test_a_proposal_waits_for_the_end_of_a_silence_but_not_for_ever(silence_s, i
     assert is_lost(leader, 7) != is_appended
 
 
-@pytest.mark.parametrize(("fields", "is_asked"), [({"tickets": True}, True), ({}, False)], ids=["1.3", "1.2"])
-def test_a_proposal_counts_as_lost_if_the_leader_cannot_be_asked(fields, is_asked):
+@pytest.mark.parametrize("is_asked", [True, False])
+def test_a_proposal_counts_as_lost_if_the_leader_cannot_be_asked(is_asked):
     follower, lost = given_follower(), []
-    follower.connect(B, **fields)
+    if not is_asked:
+        follower.wire.close(B)
     follower.raft.on_lost = lost.append
     follower.raft.propose(TICK, 7)
     follower.raft.ask_for(7)

@@ -192,13 +192,12 @@ def pieces(leader):
     return [(index, offset) for _, index, offset, data in sent if data]
 
 
-@pytest.mark.parametrize(("later_s", "again"), [(-1, []), (1, [(4, 20)]), (None, [(4, 20)])])
+@pytest.mark.parametrize(("later_s", "again"), [(-1, []), (1, [(4, 20)])])
 def test_a_piece_is_sent_again_only_if_a_later_message_has_arrived_without_it(sender, later_s, again):
-    """A follower of version 1.2 does not say which message it answers."""
-    echo = {} if later_s is None else {"sent_s": sender.world.now_s + later_s}
+    sent_s = sender.world.now_s + later_s
     sender.run(2.0, B)
     assert pieces(sender) == []
-    sender.hear(C, "snapshot_received", index=4, offset=20, **echo)
+    sender.hear(C, "snapshot_received", index=4, offset=20, sent_s=sent_s)
     assert pieces(sender) == again
 
 

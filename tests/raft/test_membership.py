@@ -9,10 +9,8 @@ from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN
 from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.core.types.operations import SetQueue
 from cqueue.raft import membership
-from cqueue.raft.configuration import TERMS_OF_HISTORY, Origin
-from cqueue.raft.origins import Claim
+from cqueue.raft.configuration import TERMS_OF_HISTORY
 from tests.raft.scripted import (
-    CLUSTER,
     LIVES,
     ME,
     B,
@@ -46,7 +44,7 @@ def test_what_a_peer_said_about_its_version_and_its_data_ends_with_its_connectio
     assert leader.raft.is_mixed
     leader.open(B)
     assert (leader.raft.is_mixed, leader.raft.level_max_of(B)) == (False, None)
-    leader.greet(B, Claim(Origin("", CLUSTER)))
+    leader.connect(B)
     index = leader.propose()
     leader.acknowledge(B)
     assert index in leader.applied

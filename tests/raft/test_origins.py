@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
-from cqueue.raft.configuration import Origin, encode_members
+from cqueue.core.types.feature_level import LEVEL_FIRST, LEVEL_MIN
+from cqueue.raft.configuration import ORIGINS_LEVEL, Origin
 from cqueue.raft.origins import Claim
 from cqueue.raft.pysyncobj_base import GREETING
 from cqueue.replica import backups
@@ -164,9 +166,32 @@ def test_a_bootstrap_is_refused_while_a_connected_node_has_a_longer_log():
         assert follower.raft.changes.bootstrap([ME]) is None
 
 
-def test_a_version_that_sends_no_greeting_is_refused_as_outdated():
-    follower = given_follower()
-    follower.open(C)
-    follower.hear(C, "configuration", configuration=encode_members(None), level=7, life=LIVES[C])
-    assert not dict(follower.raft.peer_states)[C]
-    assert "before 1.7" in follower.raft.origins.outdated[C]
+@pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL_MIN))
+def test_an_outdated_version_is_refused_whatever_its_messages_lack(level):
+    leader = given_leader()
+    last_index = leader.raft.last_index
+    leader.open(C)
+    if level >= ORIGINS_LEVEL:
+        leader.greet(C, OURS)
+    for fields in (
+        {"type": "apply_command", "command": JOB},
+        {"type": "alive"},
+        {"type": "configuration", "configuration": b"", "level": level},
+        {"type": "next_node_idx"},
+    ):
+        leader.read_bytes(C, msgspec.msgpack.encode({"term": leader.raft.term, **fields}))
+    assert leader.raft.last_index == last_index
+    assert not dict(leader.raft.peer_states)[C]
+    assert "before 2.0" in leader.raft.origins.outdated[C]
+
+
+def test_a_proposal_counts_only_after_the_introduction_of_its_sender():
+    leader = given_leader()
+    last_index = leader.raft.last_index
+    leader.open(C)
+    leader.greet(C, OURS)
+    leader.hear(C, "apply_command", command=JOB)
+    assert leader.raft.last_index == last_index
+    leader.hear(C, "configuration", configuration=b"", level=LEVEL_MIN, life=LIVES[C])
+    leader.hear(C, "apply_command", command=JOB)
+    assert leader.raft.last_index > last_index

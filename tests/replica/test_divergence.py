@@ -57,7 +57,7 @@ class Followers:
 
     def report(self, index, summary):
         term = consensus_of(self.cluster, self.observer).term
-        self._tap.deliver(self.other, {"summaries": [(term, index, summary)]})
+        self._tap.deliver(self.other, {"summaries": [(term, index, summary)], "equal": []})
 
     def cut(self):
         self.cluster.network.stall(self.other, self.observer)

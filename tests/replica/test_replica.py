@@ -34,7 +34,6 @@ from tests.replica.simulated import (
     leader_and_others,
     let_pass,
     operate,
-    operations_after,
     replica_of,
     until,
 )
@@ -281,21 +280,6 @@ def test_a_snapshot_answers_the_queries_whose_entries_it_skips_and_starts_a_new_
         "CANCELLED"
     }
     assert Asked(cluster, behind, ipc.FOLLOW, encode(ChangeFilter(after=(1, 0)))).failure == "events_gone"
-
-
-@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
-def test_a_node_replaces_a_paused_snapshot_only_when_the_pause_has_ended(calm: Cluster) -> None:
-    """The previous version can read neither that snapshot, nor a log that ends with `ResumeAll`."""
-    (node_id,) = calm.ids
-    replica = replica_of(calm, node_id)
-    replica.machine.state.paused_ms = 1
-    replica.restore(replica.machine.snapshot())
-    let_pass(calm, 0.5)
-    assert calm.nodes[node_id].disk.snapshot is None
-    before = replica.index
-    do(calm, node_id, ops.ResumeAll())
-    until(calm, lambda: calm.nodes[node_id].disk.snapshot is not None, 2)
-    assert operations_after(calm, node_id, before) == [[ops.ResumeAll()], []]
 
 
 @pytest.mark.slow

@@ -138,8 +138,17 @@ def _request_previous_entry(
     success: bool = False,  # noqa: FBT001, FBT002
 ) -> None:
     following = self.last_index + 1 if nextNodeIdx is None else nextNodeIdx
-    counts = self._recovery is None
-    self._send(node, "next_node_idx", next_node_idx=following, reset=reset, success=success, counts=counts)
+    self._send(
+        node,
+        "next_node_idx",
+        next_node_idx=following,
+        reset=reset,
+        success=success,
+        counts=self._recovery is None,
+        life=0 if self._recovery is None else self._incarnation,
+        idle=False,
+        rewinds=self._leader_rewinds,
+    )
 
 
 # -- snapshots ---------------------------------------------------------------------------------
@@ -274,7 +283,7 @@ class _RecoveryByMajority(Recovery):
     def is_over(self, me: str, others: Collection[str], last: Place, committed: Place) -> bool:  # noqa: ARG002 - the signature of the original
         if all(other in self._answers and self._answers[other]["is_empty"] for other in others):
             return True
-        answers = {node_id: answer for node_id, answer in self._answers.items() if not answer["recovering"]}
+        answers = self._answers
         newest = max(answers.values(), key=lambda answer: (answer["term"], answer["leads"]), default=None)
         if newest is None or not newest["leads"] or me not in newest["members"]:
             return False

@@ -136,7 +136,7 @@ class Workload:
         self._world.after(rng.choice(TIMEOUT_S) + wait_ms / 1000, time_out, disconnect)
 
     def _load_of(self, client: int, what: Operation | Query) -> ipc.Load | None:
-        """A random load, if the client is a worker. The first worker does not number its loads, as in version 1.0."""
+        """A random load, if the client is a worker. The first worker does not number its loads, which is optional."""
         if client >= self._workers:
             return None
         key = ipc.key_of(what) if isinstance(what, Dequeue) else None

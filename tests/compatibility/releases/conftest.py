@@ -25,7 +25,7 @@ def older(subprocesses: None) -> Mapping[str, str]:
 
 @pytest.fixture(scope="session")
 def outdated(subprocesses: None) -> Mapping[str, str]:
-    """The same for version 1.6, the last one that cannot share a cluster with this version."""
+    """The same for version 1.7, the last one that cannot share a cluster with this version."""
     return _version_before(LEVEL_MIN)
 
 

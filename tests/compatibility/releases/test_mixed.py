@@ -47,9 +47,11 @@ def add(cluster: Cluster, node: Node, **options: float) -> tuple[int, str]:
     return answer.status, answer.data.decode()
 
 
-def records_five_attempts(node: Node) -> bool:
-    """Whether a queue tells a `max_attempts` of 5 from none, as it does from level 17 on."""
-    return "max_attempts" not in node.call("PATCH", "/queues/five", {"max_attempts": 5}).body.get("unset", [])
+def has_newest_rules(node: Node) -> bool:
+    """Whether a job is refused if one of another type holds its unique key, as it is from level 18 on."""
+    job = {"queue": "keys", "unique_key": "taken"}
+    node.call("PUT", "/jobs/enqueue", {**job, "type": "first"})
+    return node.ask("PUT", "/jobs/enqueue", {**job, "type": "second"}).body.get("code") == "unique_key_taken"
 
 
 @pytest.mark.gate("clusters")
@@ -85,7 +87,7 @@ def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
         wait_level(cluster.nodes, LEVEL)
         load.wait_progress(5, cluster.nodes)
     load.record.check(cluster.nodes)
-    assert records_five_attempts(cluster.nodes[0])
+    assert has_newest_rules(cluster.nodes[0])
 
     status, said = add(cluster, another, wait=20)
     assert (status, "not_caught_up" in said) == (409, True), said
@@ -145,11 +147,11 @@ def test_the_level_rises_when_the_last_member_no_longer_holds_it(start_cluster: 
     nodes = start_cluster(durable=True, variables={"CQUEUE_HOLD_LEVEL": str(LEVEL_MIN)}).nodes
     for node in nodes:
         wait_level(nodes, LEVEL_MIN)
-        assert not records_five_attempts(node)
+        assert not has_newest_rules(node)
         node.variables = {**node.variables, "CQUEUE_HOLD_LEVEL": "0"}
         restart(node, {})
     wait_level(nodes, LEVEL)
-    assert records_five_attempts(nodes[0])
+    assert has_newest_rules(nodes[0])
     eventually(lambda: "notes" not in nodes[0].call("GET", "/status").body, within_s=WITHIN_S)
 
 
@@ -203,22 +205,6 @@ def test_the_data_of_an_older_version_opens_as_the_first_of_several_clusters(
     eventually(lambda: next_token() > TIMED_TOKENS, within_s=WITHIN_S)
 
 
-def test_a_settings_file_is_applied_through_nodes_of_both_versions(start_cluster, older):
-    """At the level that is held, the cluster cannot record a chosen 5."""
-    new, old, _ = start_cluster(durable=True, variables={**older, "CQUEUE_HOLD_LEVEL": str(LEVEL_MIN)}).nodes
-    wait_level([new], LEVEL_MIN)
-    restart(new, {})
-    assert old.call("PATCH", "/queues/mail", {"max_attempts": 2}).status == 200
-
-    def patch_for(settings):
-        compared = new.call("POST", "/declarations/compare", {"kind": "queues", "name": "mail", "settings": settings})
-        return compared.body["patch"]
-
-    assert patch_for({}) == {"max_attempts": 5}
-    assert old.call("PATCH", "/queues/mail", patch_for({"max_attempts": 5})).status == 200
-    assert patch_for({"max_attempts": 5}) == {}
-
-
 def test_a_cluster_without_data_directories_is_upgraded_one_node_at_a_time(start_cluster, older):
     nodes = start_cluster(variables=older).nodes
     wait_level(nodes, LEVEL - 1)
@@ -254,3 +240,17 @@ def test_an_outdated_cluster_refuses_a_rolling_upgrade_and_continues_once_a_majo
     third.start_ready()
     wait_level([first, second, third], LEVEL)
     assert first.call("POST", "/cluster/verify").body["result"] == "equal"
+
+
+def test_a_stopped_outdated_cluster_starts_with_this_version_at_the_held_level(start_cluster, outdated):
+    nodes = start_cluster(durable=True, variables=outdated).nodes
+    job_id = nodes[0].call("PUT", "/jobs/enqueue").body["id"]
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        install(node, {"CQUEUE_HOLD_LEVEL": str(LEVEL_MIN)})
+        node.start()
+    for node in nodes:
+        node.wait_ready()
+    wait_level(nodes, LEVEL_MIN)
+    assert nodes[0].call("POST", "/jobs/dequeue").body["id"] == job_id

@@ -4,7 +4,7 @@ from hashlib import sha256
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN, fingerprint
+from cqueue.core.types.feature_level import LEVEL, V1_7, fingerprint
 from cqueue.core.types.jobs import Options, Unique
 from cqueue.core.types.operations import (
     Conclusion,
@@ -156,7 +156,7 @@ def test_the_edit_that_takes_the_place_of_a_next_job_gets_the_unread_messages(qu
 
 
 def test_a_job_that_has_waited_across_the_upgrade_takes_edits_and_is_followed():
-    queue = Driver(LEVEL_MIN)
+    queue = Driver(V1_7)
     given_a_run(queue)
     assert edit(queue, 2) == [1]
     queue.release(1)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL_MIN, V2_0, level_of
+from cqueue.core.types.feature_level import V1_7, V2_0, level_of
 from cqueue.core.types.operations import AnswerStep, Held, NewWait, Release
 from tests.core.driver import Driver
 from tests.simulation.compared import Compared
@@ -84,7 +84,7 @@ def test_only_the_first_number_needs_level_17():
 
 
 def test_an_entry_of_an_older_level_stores_the_name_as_it_is():
-    queue = Driver(LEVEL_MIN)
+    queue = Driver(V1_7)
     queue.enqueue("order")
     ask(queue, "ok")
     assert queue.answer(1, "ok#1", b"true") == "SCHEDULED"
