@@ -12,7 +12,7 @@ from psycopg.sql import SQL, Identifier
 from sqlalchemy import create_engine, event, func, insert, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from cqueue.worker.steps import open_writes, sqlalchemy_writes
+from cqueue.worker.steps import open_writes, sqlalchemy_writes, watched_writes
 from tests.worker.steps.running import run
 
 
@@ -167,7 +167,7 @@ def test_a_statement_that_the_driver_has_committed_does_not_count(q, engine, cle
 
 
 def test_a_step_does_not_hold_on_to_its_ended_transactions(engine):
-    with open_writes.watched() as writes:
+    with watched_writes.watched() as writes:
         with engine.begin() as connection:
             execute(connection)
             transaction = weakref.ref(connection.get_transaction())
@@ -177,7 +177,7 @@ def test_a_step_does_not_hold_on_to_its_ended_transactions(engine):
 
 
 def test_a_flush_does_not_examine_the_objects_that_the_step_has_yet_to_add(engine):
-    with open_writes.watched() as writes, Session(engine) as session:
+    with watched_writes.watched() as writes, Session(engine) as session:
         rows = [Row(name="new") for _ in range(3)]
         session.add(rows[0])
         changed = writes.checks[sqlalchemy_writes.__name__].changed
