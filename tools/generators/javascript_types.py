@@ -29,16 +29,10 @@ PLAIN: Final = {"string": "string", "number": "number", "integer": "number", "bo
 Schema = dict[str, Any]
 
 
-def name_of(title: str) -> str:
-    """`cqueue.web.schemas.job.HistoryAnswer` → `JobHistoryAnswer`; other names are unique as they are."""
-    *modules, name = title.split(".")
-    return f"{modules[-1].title()}{name}" if modules else name
-
-
 def type_of(schema: Schema, *, is_sent: bool = False) -> str:  # noqa: PLR0911 - one for each kind of schema
     """The type of the values that a schema describes. is_sent: by a program, which may give a time as a `Date`."""
     if "$ref" in schema:
-        return name_of(schema["$ref"].rpartition("/")[2])
+        return str(schema["$ref"]).rpartition("/")[2]
     if schema.get("type") == "boolean":
         schema = schema | schema.get("then", {})  # its `enum`
     if union := schema.get("anyOf", schema.get("oneOf")):
@@ -84,7 +78,7 @@ def interfaces(schemas: dict[str, Schema]) -> Iterator[str]:
     for title, schema in schemas.items():
         about = comment(schema.get("description", ""))
         if "properties" not in schema:
-            yield f"{about}export type {name_of(title)} = {type_of(schema)};\n"
+            yield f"{about}export type {title} = {type_of(schema)};\n"
             continue
         fields = [
             f"{comment(each.get('description', ''), '  ')}  {field(name, schema, is_sent='Body' in title)}\n"
@@ -93,7 +87,7 @@ def interfaces(schemas: dict[str, Schema]) -> Iterator[str]:
         # In these requests, `null` means the same as an omitted field. So the package has to handle only `undefined`.
         if title in {body.__name__ for body in subclasses_of(NullableBody)}:
             fields = [each.replace(" | null;", ";") for each in fields]
-        yield f"{about}export interface {name_of(title)} {{\n{''.join(fields)}}}\n"
+        yield f"{about}export interface {title} {{\n{''.join(fields)}}}\n"
 
 
 def routes(paths: dict[str, dict[str, Schema]]) -> Iterator[str]:

@@ -50,7 +50,7 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
     @route(
         app,
         "GET /history",
-        read_spec(ResponseSpec("the statistics", (statistics.HistoryAnswer,)), query=HistoryParameters),
+        read_spec(ResponseSpec("the statistics", (statistics.StatisticsHistoryAnswer,)), query=HistoryParameters),
     )
     def get_figures(environ: Environ) -> Answer:
         """Counts what happened to jobs in the last hour or day."""

@@ -121,7 +121,7 @@ _TYPES: Final[dict[str, Any]] = {
     "FailureAnswer.error": _like(str, "the summary line of the newest error", "order 4711 not found"),
     "FailureAnswer.id": _FAILURE,
     "FailureAnswer.jobs": fields.Id,
-    "HistoryAnswer.range": _like(str, None, "hour"),
+    "StatisticsHistoryAnswer.range": _like(str, None, "hour"),
     "JobAnswer.cancelled_dependents": _CANCELLED,
     "JobAnswer.cleanup_id": fields.Id,
     "JobAnswer.cleanup_of": fields.Id,

@@ -148,7 +148,7 @@ class SeriesAnswer(models.Series, frozen=True, kw_only=True, omit_defaults=True)
     type: Any = UNSET
 
 
-class HistoryAnswer(models.QueueHistory, frozen=True, omit_defaults=True):
+class StatisticsHistoryAnswer(models.QueueHistory, frozen=True, omit_defaults=True):
     """Job statistics of the last hour or day, oldest period first. The last period is not over yet.
 
     series: the totals of each queue or type, those with the most dead jobs and failed attempts first.
@@ -184,7 +184,7 @@ def history_json(report: Report, by: By | None, pause: Callable[[], object], *, 
         worst = tuple(
             [SeriesAnswer(**{**_shown(figures), by: name, "trend": _trend(trends.get(name))}) for name, figures in rows]
         )
-    return encode(HistoryAnswer(report.over, report.length_ms // 1000, tuple(buckets), worst))
+    return encode(StatisticsHistoryAnswer(report.over, report.length_ms // 1000, tuple(buckets), worst))
 
 
 def _trend(trend: Trend | None) -> models.Trend | None:

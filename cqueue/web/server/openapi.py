@@ -53,8 +53,6 @@ _VARIABLES: Final[dict[str, Any]] = {
     "file": UiFile,
 }
 """The types of path variables, keyed by the variable's name, or by the whole path where the name is ambiguous."""
-_TITLES: Final = {"cqueue.web.schemas.statistics.HistoryAnswer": "StatisticsHistoryAnswer"}
-"""The titles of structs whose own name is taken. Generators name their classes by the titles, which must be unique."""
 _FORMATS: Final = {"integer": "int64", "number": "double"}
 """Without a format, OpenAPI Generator gives a number 32 bits, which is too few for ids, lease tokens and sizes."""
 _TAGS: Final = ("jobs", "queues", "limits", "quotas", "schedules", "events", "stream", "cluster", "sqs")
@@ -155,7 +153,6 @@ class _Schemas:
         for body in subclasses_of(NullableBody):
             _allow_null(body, components.get(body.__name__, {}))
         for name, component in components.items():
-            component["title"] = _TITLES.get(name, component["title"])
             if "description" in component:  # a docstring, indented as in the source
                 component["description"] = cleandoc(component["description"])
             if name == ProblemBody.__name__ or name.endswith(("Parameters", "Headers")):
