@@ -7,6 +7,7 @@ them without an event loop for the plain libraries.
 
 import asyncio
 from functools import wraps
+from unittest.mock import patch
 
 from cqueue import App, context
 from cqueue.worker.steps.callers import complete
@@ -141,8 +142,9 @@ class WithDjango(Bank):
         from django.db.backends.base.base import BaseDatabaseWrapper
 
         original = BaseDatabaseWrapper._commit
-        BaseDatabaseWrapper._commit = lambda connection: around(lambda: original(connection))
-        return lambda: setattr(BaseDatabaseWrapper, "_commit", original)
+        patched = patch.object(BaseDatabaseWrapper, "_commit", lambda connection: around(lambda: original(connection)))
+        patched.start()
+        return patched.stop
 
 
 def bank_for(library, url, *, is_async):
