@@ -7,7 +7,7 @@
     └── Unusable         this node cannot start or continue: a setting, a port, a directory       (exit code)
 
 `code` is the stable, machine-readable name of an error; docs/reference/errors.md has a row for each. The status codes
-are in `cqueue.web.http.problems`.
+are in `cqueue.server.web.http.problems`.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ simulations: $(DEV) ## a step of `make gate-clusters`: the slow and long tests t
 	exec nice $(PYTEST) -q -n 2 --dist worksteal --phase in-process --tier slow --tier long $(call files_with,slow|hypothesis|long)
 
 gate-programs: $(DEV) postgresql pgbouncer redis ## install the programs that the gate needs
-	tests/web/ui/chromium.sh
+	tests/server/web/ui/chromium.sh
 	$(WITH_ENGINE) true
 
 gate-environments: $(SDKS)/celery-$(lastword $(CELERY_VERSIONS))/.client $(SDKS)/newest-python/.whole
@@ -34,7 +34,7 @@ release-check: environments core ## all that .ci/run leaves out, one tier after 
 BUGS ?= 50
 BUGS_IN ?= $(addprefix cqueue/,archive raft replica worker)
 
-mutants: gate-programs ## plant bugs in a clone of the last commit, and list those that the gate misses: BUGS=50 BUGS_IN=cqueue/raft
+mutants: gate-programs ## plant bugs in a clone of the last commit, and list those that the gate misses: BUGS=50 BUGS_IN=cqueue/server/raft
 	rm -rf $(SDKS)/mutants
 	git clone -q . $(SDKS)/mutants
 	$(MAKE) -C $(SDKS)/mutants gate-environments

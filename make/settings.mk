@@ -33,9 +33,9 @@ NAMED_PARTS := tasks workers core raft web
 QUICK_PARTS := $(addprefix quick-,$(NAMED_PARTS) others)
 TESTS_OF_tasks := $(addprefix tests/,cli tasks)
 TESTS_OF_workers := tests/worker
-TESTS_OF_core := tests/core
-TESTS_OF_raft := $(addprefix tests/,raft replica simulation)
-TESTS_OF_web := tests/web
+TESTS_OF_core := tests/server/core
+TESTS_OF_raft := $(addprefix tests/,server/raft server/replica simulation)
+TESTS_OF_web := tests/server/web
 TESTS_OF_others := $(addprefix --ignore=,$(foreach part,$(NAMED_PARTS),$(TESTS_OF_$(part)))) tests
 # $(call files_with,WORDS): each process of pytest would take seconds to collect the tests of all other files.
 files_with = $(shell grep -rlwE --include='test_*.py' '(mark\.|from )($(1))' tests | sort)
@@ -46,7 +46,7 @@ DIFFERING := asyncio|ctypes|errno|fcntl|grp|mmap|msvcrt|multiprocessing|os|pty|p
 DIFFERING := $(DIFFERING)|socket|ssl|stat|subprocess|sys|termios|threading|time|tty
 USERS_OF_THE_SYSTEM := grep -rlE --include='*.py' '^ *(import|from) ($(DIFFERING))\b' cqueue
 # What Windows never runs: a node, the commands for its files, and forks.
-UNIX_ONLY := ^cqueue/(raft|replica|web)/|^cqueue/(forking|node/(log_output|memory|spool|supervisor)|embedded_node|cli/nodes/dev_cluster)\.py
+UNIX_ONLY := ^cqueue/server/(raft|replica|web)/|^cqueue/(forking|server/node/(log_output|memory|spool|supervisor)|server/embedded_node|cli/nodes/dev_cluster)\.py
 UNIX_ONLY := $(UNIX_ONLY)|^cqueue/worker/(engine/keeper_process|processes/(child|dead_jobs|importing|pool|supervisor))\.py|^cqueue/system/sessions\.py
 SEEDS ?= 1-2000
 SECONDS ?= 60

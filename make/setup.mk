@@ -102,11 +102,11 @@ $(SDKS)/python/.ready: $(READY)
 need_node = @node -e 'process.exit(+(parseInt(process.versions.node) < 26))' \
 	|| { echo "this target needs Node.js 26 or newer" >&2; exit 1; }
 
-$(SDKS)/node_modules/.ready: tests/web/sqs/sdks/package-lock.json
+$(SDKS)/node_modules/.ready: tests/server/web/sqs/sdks/package-lock.json
 	@command -v haproxy >/dev/null || { $(APT) update; $(APT) install -y haproxy; }
 	$(need_node)
 	@mkdir -p $(SDKS)
-	@cp tests/web/sqs/sdks/package.json $< $(SDKS)
+	@cp tests/server/web/sqs/sdks/package.json $< $(SDKS)
 	@npm ci --silent --prefix $(SDKS)
 	@touch $@
 
@@ -115,7 +115,7 @@ $(SDKS)/pyright/.ready: tests/compatibility/libraries/package-lock.json
 $(SDKS)/javascript/.ready: packages/javascript/package-lock.json
 $(SDKS)/javascript-projects/.ready: tests/javascript/projects/package-lock.json
 $(SDKS)/javascript-errors/.ready: tests/compatibility/libraries/real_errors/package-lock.json
-$(SDKS)/provider/.ready: tests/web/ui/provider/package-lock.json
+$(SDKS)/provider/.ready: tests/server/web/ui/provider/package-lock.json
 $(SDKS)/typescript-generator/.ready: tests/compatibility/api/generators/package-lock.json
 $(patsubst %,$(SDKS)/%/.ready,biome pyright javascript javascript-errors javascript-projects provider typescript-generator):
 	$(need_node)

@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.raft.node import Consensus
+from cqueue.server.raft.node import Consensus
 from tests.harness.patches import patch
 from tools.simulation import mutations
 

@@ -17,7 +17,7 @@ import pytest
 
 from cqueue import AsyncClient, Client, testing
 from cqueue.errors import Refused, Unavailable
-from cqueue.raft.clock import SystemClock
+from cqueue.server.raft.clock import SystemClock
 from cqueue.testing import LocalQueue
 from tests.support import eventually
 

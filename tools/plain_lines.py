@@ -10,7 +10,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
-FOLDERS: Final = ("archive", "cli", "core", "node", "raft", "replica", "web")
+FOLDERS: Final = ("cli", "server")
 DECISIONS_MAX: Final = 2
 UNNAMED_VALUES_MAX: Final = 5
 EXCUSE: Final = "# Hot path:"

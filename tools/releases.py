@@ -1,6 +1,6 @@
 """Finds the previous version in the Git history: the last release with a lower feature level.
 
-It runs unchanged, with the current dependencies. cqueue.core.types.feature_level describes the levels.
+It runs unchanged, with the current dependencies. cqueue.server.core.types.feature_level describes the levels.
 """
 
 from __future__ import annotations
@@ -13,10 +13,15 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.server.core.types.feature_level import LEVEL
 
 ROOT: Final = Path(__file__).parents[1]
-MODULES: Final = ("cqueue/core/types/feature_level.py", "cqueue/core/feature_level.py", "cqueue/core/levels.py")
+MODULES: Final = (
+    "cqueue/server/core/types/feature_level.py",
+    "cqueue/core/types/feature_level.py",
+    "cqueue/core/feature_level.py",
+    "cqueue/core/levels.py",
+)
 """Where the level is declared; the other paths are those of earlier versions."""
 COMMITS: Final = {
     1: "b170d54",

@@ -31,7 +31,7 @@ from benchmarks.peers.contest import lifecycles
 from benchmarks.peers.cqueue import Cqueue
 from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
-from cqueue.replica.proposals import ENTRY_BYTES_MAX, ENTRY_OPERATIONS_MAX
+from cqueue.server.replica.proposals import ENTRY_BYTES_MAX, ENTRY_OPERATIONS_MAX
 
 LINK_BYTES_PER_S: Final = 125_000_000
 """Of 1 Gbit/s."""

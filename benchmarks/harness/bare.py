@@ -15,9 +15,9 @@ from gunicorn.app.base import BaseApplication
 from gunicorn.arbiter import Arbiter
 
 from cqueue import logs
-from cqueue.node import supervisor
-from cqueue.node.config import Settings, load
-from cqueue.web.server.gunicorn import gunicorn_options
+from cqueue.server.node import supervisor
+from cqueue.server.node.config import Settings, load
+from cqueue.server.web.serving.gunicorn import gunicorn_options
 
 PATH = "/bare"
 ANSWER = b'{"id":1}\n'

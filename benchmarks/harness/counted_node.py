@@ -18,6 +18,7 @@ import subprocess
 import sys
 from functools import cache
 from importlib import import_module
+from importlib.util import find_spec
 from itertools import repeat
 from typing import Any, Final
 
@@ -25,6 +26,8 @@ MARK: Final = signal.SIGRTMIN
 WAKE: Final = MARK + 1
 """Only ends a wait. If a `MARK` arrives just before a wait, Python handles it only after that wait."""
 MARKER: Final = "getloadavg"
+_SERVER: Final = "cqueue.server" if find_spec("cqueue.server") else "cqueue"
+"""The package with the parts of the server. Up to version 2.0, they have no folder of their own."""
 _WAIT_S: Final = 1.0
 """How long the replica waits for requests. No timer can become due meanwhile."""
 
@@ -36,8 +39,8 @@ def _mark(*_: object) -> None:
 
 @cache
 def _stop_clock() -> None:
-    clock: Any = import_module("cqueue.raft.clock").SystemClock
-    consensus: Any = import_module("cqueue.raft.node").Consensus
+    clock: Any = import_module(f"{_SERVER}.raft.clock").SystemClock
+    consensus: Any = import_module(f"{_SERVER}.raft.node").Consensus
     now_s, wall_ms, poll = clock().monotonic_s(), clock().wall_ms(), consensus.poll
     clock.monotonic_s, clock.wall_ms = repeat(now_s).__next__, repeat(wall_ms).__next__
     consensus.poll = lambda self, wait_s: poll(self, wait_s and _WAIT_S)
@@ -45,7 +48,8 @@ def _stop_clock() -> None:
 
 def main() -> None:
     """Run the command in the arguments."""
-    for package in map(import_module, ("cqueue.core", "cqueue.raft", "cqueue.replica", "cqueue.web", "cqueue.node")):
+    for part in ("core", "raft", "replica", "web", "node"):
+        package = import_module(f"{_SERVER}.{part}")
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             import_module(module.name)
     signal.signal(MARK, _mark)

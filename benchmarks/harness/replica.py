@@ -10,14 +10,14 @@ from typing import Any, Final
 
 import msgspec
 
-from cqueue.core.types.operations import Operation
-from cqueue.core.types.queries import Query
-from cqueue.core.types.results import Result
-from cqueue.embedded_node import MovableClock
 from cqueue.forking import spare_the_collector
-from cqueue.node import ipc
-from cqueue.node.config import Settings
-from cqueue.replica import event_loop
+from cqueue.server.core.types.operations import Operation
+from cqueue.server.core.types.queries import Query
+from cqueue.server.core.types.results import Result
+from cqueue.server.embedded_node import MovableClock
+from cqueue.server.node import ipc
+from cqueue.server.node.config import Settings
+from cqueue.server.replica import event_loop
 
 _decode: Final = msgspec.msgpack.Decoder(Result).decode
 

@@ -25,8 +25,8 @@ from benchmarks.harness.load import (
     expect,
     rendered,
 )
-from cqueue.core.types.constants import DEQUEUE_JOBS_MAX, RETENTION_JOBS_DEFAULT
-from cqueue.core.types.jobs import STATUSES
+from cqueue.server.core.types.constants import DEQUEUE_JOBS_MAX, RETENTION_JOBS_DEFAULT
+from cqueue.server.core.types.jobs import STATUSES
 
 JOB: Final = b'{"type":"report","payload":{"to":"ada@example.org","subject":"Your report is ready","pages":17}}'
 """What is enqueued, as JSON."""

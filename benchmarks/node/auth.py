@@ -25,7 +25,7 @@ from benchmarks.harness import load, servers, workload
 from benchmarks.harness.servers import Server
 from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
-from cqueue.web.auth import api_tokens
+from cqueue.server.web.auth import api_tokens
 
 RATIO_MIN: Final = 0.9
 CLIENTS: Final = (1, 16, 64)

@@ -8,12 +8,12 @@ from typing import Any, Final
 import msgspec
 
 from benchmarks.harness.load import WrongAnswer
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import log_entry
-from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.jobs import Attribute, Backoff, DependsOn, GroupKeys, Job, Options, Unique
-from cqueue.core.types.results import Refusal, Settled
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.feature_level import LEVEL
+from cqueue.server.core.types.jobs import Attribute, Backoff, DependsOn, GroupKeys, Job, Options, Unique
+from cqueue.server.core.types.results import Refusal, Settled
 
 DAY_MS: Final = 86_400_000
 _START_MS: Final = 1_700_000_000_000

@@ -20,10 +20,10 @@ import click
 from benchmarks.node.kinds_of_data import KINDS, Filler, json_text
 from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.forking import Child
-from cqueue.node.memory import MIB
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types.operations import Enqueue, NewJob
+from cqueue.server.node.memory import MIB
 
 LISTED: Final = (
     "nothing else",

@@ -20,12 +20,12 @@ import click
 from benchmarks.harness.replica import Node
 from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
-from cqueue.core.types import constants
-from cqueue.core.types import operations as ops
-from cqueue.core.types.jobs import GroupKeys, Job, Unique
-from cqueue.core.types.operations import SetQueue
-from cqueue.core.types.queries import GetChildren, GetGraph, GetStats, ListJobs, ListQueues
-from cqueue.node.config import Settings
+from cqueue.server.core.types import constants
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.jobs import GroupKeys, Job, Unique
+from cqueue.server.core.types.operations import SetQueue
+from cqueue.server.core.types.queries import GetChildren, GetGraph, GetStats, ListJobs, ListQueues
+from cqueue.server.node.config import Settings
 
 LEASE_MS: Final = 3_600_000
 """So long that no lease ends during a run, even on a busy machine."""

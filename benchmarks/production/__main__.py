@@ -36,7 +36,7 @@ from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
 from benchmarks.task_queues.__main__ import LIBRARIES, WORK_S_MAX
 from cqueue import Client
-from cqueue.web.auth import api_tokens
+from cqueue.server.web.auth import api_tokens
 
 THREADS: Final = 32
 LONE_SHARE: Final = 20

@@ -36,7 +36,7 @@ _INSTALL: Final = (
 
 
 class Node(Protocol):
-    """The methods of `cqueue.embedded_node.EmbeddedNode`."""
+    """The methods of `cqueue.server.embedded_node.EmbeddedNode`."""
 
     address: str
     is_in_this_process: bool
@@ -58,7 +58,7 @@ def start_node() -> Node:
     """Start an empty node. Raises `Unusable` on Windows, or if no server of this version is installed."""
     system.require_unix("cqueue.testing.queue")
     try:
-        node: Node = import_module("cqueue.embedded_node").EmbeddedNode()
+        node: Node = import_module("cqueue.server.embedded_node").EmbeddedNode()
     except ImportError as error:
         if shutil.which(PROGRAM) is None:
             raise Unusable(f"a test queue needs the server: {_INSTALL}", exit_code=2) from error

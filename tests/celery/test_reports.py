@@ -4,7 +4,7 @@ import pytest
 
 from tests.celery.conftest import VERSIONS, job_of, url_of
 from tests.harness.processes import START_S
-from tests.web.callers import Callers
+from tests.server.web.callers import Callers
 
 pytestmark = [pytest.mark.celery, pytest.mark.gate("nodes")]
 

@@ -16,8 +16,8 @@ from tests.celery.conftest import VERSIONS, OpenShop, holder_of, job_of, url_of
 from tests.harness.fixtures import StartNode
 from tests.harness.https import DevCa
 from tests.harness.processes import CQUEUE, START_S, Node, Ports
+from tests.server.web.clusters.two_clusters import Two
 from tests.support import eventually
-from tests.web.clusters.two_clusters import Two
 
 pytestmark = [pytest.mark.celery, pytest.mark.gate("nodes")]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cqueue import __version__
-from cqueue.node.config import Settings, flag_of, variable_of
+from cqueue.server.node.config import Settings, flag_of, variable_of
 from tests.harness.fixtures import StartCommand
 from tests.harness.processes import CQUEUE, HOST, START_S, Command, Ports, environment
 from tests.support import eventually

@@ -12,7 +12,7 @@ import pytest
 from cqueue import Refused
 from cqueue.cli import confirmation, output
 from cqueue.cli.command import Exit
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 from cqueue.testing import LocalQueue
 from tests.cli.fallbacks import CASES, given_a_dead_job
 from tests.cli.orders import given_a_failed_step, given_an_approved_quote, given_orders, statuses

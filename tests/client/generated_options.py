@@ -3,7 +3,7 @@
 from random import Random
 
 from cqueue import Refused
-from cqueue.web.schemas import enqueue
+from cqueue.server.web.schemas import enqueue
 from tests.support import SEED
 
 LIMITS = (0, 100, 1_000, 86_400, 31_622_400, 10**9)

@@ -10,8 +10,8 @@ import cqueue
 from cqueue.client.requests.trace_tags import TAGS_MAX
 from cqueue.client.transport import batching, blocking_http, connections, retry, wire
 from cqueue.client.transport.node_urls import NODE_DEFAULT
-from cqueue.core.types import constants
 from cqueue.otel import OPERATIONS, TAG_CHARS_MAX
+from cqueue.server.core.types import constants
 from cqueue.text.addresses import NODE_VARIABLE
 from tests.docs.examples import run_examples
 from tests.harness.fixtures import StartNode

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from cqueue import Client, CqueueError, Dead, Worker
-from cqueue.archive import sources
+from cqueue.server.archive import sources
 from tests.cluster.machines import START, commands_of, each_command, start
 from tests.harness.client import Unreachable
 from tests.harness.load import repeated
@@ -19,7 +19,7 @@ from tests.worker.running import running
 PAGE = "production/disaster-recovery.md"
 FOLDER, DIRECTORY = "/var/lib/cqueue-archive", "/var/lib/cqueue"
 BUG = """
-from cqueue.core import state_machine
+from cqueue.server.core import state_machine
 state_machine._HANDLERS[state_machine.DropQueue] = None
 """
 

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from cqueue.core.types.jobs import STATUSES
+from cqueue.server.core.types.jobs import STATUSES
 from tests.harness.fixtures import StartCluster
 from tests.harness.load import told_by_all
 from tests.harness.processes import Node

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cqueue import Client, CqueueError, Worker
-from cqueue.core.types.id_ranges import number_of
+from cqueue.server.core.types.id_ranges import number_of
 from tests.harness.processes import Cluster, Ports
 from tests.support import eventually
 

@@ -15,10 +15,10 @@ from urllib.request import urlopen
 import pytest
 
 from cqueue import Client
-from cqueue.archive import moments
-from cqueue.archive.folder import Folder
 from cqueue.cli.command import Exit
 from cqueue.models import Job
+from cqueue.server.archive import moments
+from cqueue.server.archive.folder import Folder
 from tests.cli.running import run
 from tests.harness.fixtures import StartCluster, StartCommand
 from tests.harness.journals import stored_by

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.server.core.types.feature_level import LEVEL
 from tests.cluster.machines import INSTALLATION, START, commands_of, start
 from tests.compatibility.releases.conftest import older
 from tests.harness import load

@@ -13,8 +13,8 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.operations import Enqueue
-from cqueue.node import ipc
+from cqueue.server.core.types.operations import Enqueue
+from cqueue.server.node import ipc
 from tests.harness.fixtures import StartCluster
 from tests.harness.history import Clients, told
 from tests.harness.journals import log_of

@@ -13,8 +13,8 @@ from cqueue.errors import CqueueError
 from tests.docs.examples import DOCS
 from tests.harness.network import Network
 from tests.harness.processes import CQUEUE, Command
+from tests.server.web.callers import Callers
 from tests.support import eventually
-from tests.web.callers import Callers
 
 pytestmark = pytest.mark.root
 

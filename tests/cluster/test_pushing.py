@@ -9,8 +9,8 @@ from itertools import count
 from typing import Final
 
 from tests.harness.fixtures import StartCluster
+from tests.server.web.push.receiver import Delivery, Receiver, Says
 from tests.support import eventually
-from tests.web.push.receiver import Delivery, Receiver, Says
 
 JOBS: Final = 200
 DONE_S: Final = 90

@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
-from cqueue.archive import moments
-from cqueue.archive.folder import Folder
+from cqueue.server.archive import moments
+from cqueue.server.archive.folder import Folder
 from tests.cluster.machines import commands_of, start
 from tests.harness import load
 from tests.harness.processes import CQUEUE, START_S, Command
@@ -16,8 +16,8 @@ from tests.support import eventually
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 BUGS = """
-from cqueue.core import state_machine
-from cqueue.raft import compaction, snapshots
+from cqueue.server.core import state_machine
+from cqueue.server.raft import compaction, snapshots
 def raising(*arguments):
     raise KeyError(7)
 state_machine.run_out = snapshots.FileSnapshots._fill = raising

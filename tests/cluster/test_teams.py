@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import Node
-from tests.web.callers import Callers
+from tests.server.web.callers import Callers
 
 SECONDS: Final = float(os.environ.get("FLOOD_SECONDS", "0"))
 QUOTA_A, QUOTA_B = 2_000_000, 8_000_000

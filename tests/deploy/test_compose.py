@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from cqueue.node import config, supervisor
+from cqueue.server.node import config, supervisor
 from tests.deploy.platforms.guides import block
 
 ROOT: Final = Path(__file__).parents[2]

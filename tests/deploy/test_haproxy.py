@@ -10,8 +10,8 @@ from typing import Final
 
 import pytest
 
-from cqueue.node import config
-from cqueue.web.schemas import fields
+from cqueue.server.node import config
+from cqueue.server.web.schemas import fields
 
 CONFIGURATION: Final = Path(__file__).parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
 

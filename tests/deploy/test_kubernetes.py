@@ -12,8 +12,8 @@ import kubernetes_validate
 import pytest
 
 from cqueue import __version__
-from cqueue.node import config, supervisor
-from cqueue.web.routes.route_spec import specs_of
+from cqueue.server.node import config, supervisor
+from cqueue.server.web.routes.route_spec import specs_of
 from tests.deploy.manifests import FOREIGN, RELEASES, ROOT, given_one, given_resources
 from tools.generators.openapi import given_app
 

@@ -16,11 +16,11 @@ import pytest
 import yaml
 
 from cqueue import __version__
-from cqueue.core.state_machine import StateMachine
+from cqueue.server.core.state_machine import StateMachine
 from tests.deploy.manifests import DEPLOY, FOREIGN, RELEASES
 from tests.deploy.platforms.guides import text_at
 from tests.harness.processes import START_S, environment
-from tests.raft import images
+from tests.server.raft import images
 from tests.support import eventually
 
 PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"

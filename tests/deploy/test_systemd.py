@@ -13,7 +13,7 @@ import click
 import pytest
 
 from cqueue.cli import main
-from cqueue.node import config, supervisor
+from cqueue.server.node import config, supervisor
 
 ROOT: Final = Path(__file__).parents[2]
 DEPLOY: Final = ROOT / "deploy" / "systemd"

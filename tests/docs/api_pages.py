@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from cqueue.web.descriptions import PAGES as NAMES
-from cqueue.web.routes.route_spec import specs_of
+from cqueue.server.web.descriptions import PAGES as NAMES
+from cqueue.server.web.routes.route_spec import specs_of
 from tools.generators.openapi import given_app
 from tools.pages import DOCS
 

@@ -20,8 +20,8 @@ from tests.docs.api_pages import PAGES
 from tests.docs.examples import FENCE, pattern_of
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import START_S, Cluster, environment
+from tests.server.web.stream.client import StreamClient
 from tests.support import eventually
-from tests.web.stream.client import StreamClient
 from tools.pages import anchor_of, part_of
 
 LANGUAGES: Final = {"sh", "json", ""}

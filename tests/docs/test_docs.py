@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from cqueue import logs
-from cqueue.node import config
-from cqueue.raft import secure_channel, transport
-from cqueue.replica import event_loop
-from cqueue.web.replica import link as replica_link
+from cqueue.server.node import config
+from cqueue.server.raft import secure_channel, transport
+from cqueue.server.replica import event_loop
+from cqueue.server.web.replica import link as replica_link
 from tools.generators.reference import PAGES, made
 from tools.pages import ROOT, anchors_of, prose_of, subsections_of, unstated
 

@@ -9,7 +9,7 @@ from cqueue import testing
 from tests.docs.examples import DOCS
 from tests.docs.sections import follow, section_at, sections_in
 from tests.javascript.package import installed
-from tests.web.clusters.two_clusters import Two
+from tests.server.web.clusters.two_clusters import Two
 
 RUN_ELSEWHERE = {
     "get-started/tutorial.md": "docs/test_tutorial.py",

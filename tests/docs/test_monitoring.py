@@ -12,9 +12,9 @@ from typing import Final
 
 import pytest
 
-from cqueue.node.metrics import METRICS
 from cqueue.relay.metrics import METRICS as RELAY_METRICS
 from cqueue.relay.metrics import READABLE
+from cqueue.server.node.metrics import METRICS
 from tests.docs.monitoring import DASHBOARD, EXPRESSIONS, PROMETHEUS, PROMTOOL, promtool
 from tools.pages import ROOT, subsections_of
 

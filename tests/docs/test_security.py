@@ -1,11 +1,11 @@
 """Compares the pages on authentication, quotas, erasure and guarantees with the code."""
 
-from cqueue.core.types import constants
-from cqueue.web.auth import authenticator, jwt, provider
-from cqueue.web.auth.api_tokens import TokenBody
-from cqueue.web.auth.principal import NAME_CHARS_MAX, QUEUES_BYTES_MAX, QUEUES_MAX, ROLES
-from cqueue.web.routes.route_spec import specs_of
-from cqueue.web.server import admission
+from cqueue.server.core.types import constants
+from cqueue.server.web.auth import authenticator, jwt, provider
+from cqueue.server.web.auth.api_tokens import TokenBody
+from cqueue.server.web.auth.principal import NAME_CHARS_MAX, QUEUES_BYTES_MAX, QUEUES_MAX, ROLES
+from cqueue.server.web.routes.route_spec import specs_of
+from cqueue.server.web.serving import admission
 from tools.generators.openapi import given_app
 from tools.pages import DOCS, rows_of, sections_of, unstated
 
@@ -20,7 +20,7 @@ def first_column(heading):
 
 
 def test_every_role_is_documented():
-    """In the order of their rights. tests/web/auth/test_roles.py has the routes of each."""
+    """In the order of their rights. tests/server/web/auth/test_roles.py has the routes of each."""
     assert first_column("Roles") == ["any", *ROLES]
 
 
@@ -86,7 +86,7 @@ def test_the_limits_of_an_erasure_are_documented():
 
 def test_the_grace_period_of_leases_is_documented():
     place = "help/guarantees.md#leases-after-an-outage"
-    rules = "../cqueue/raft/DESIGN.md#outages"
+    rules = "../cqueue/server/raft/DESIGN.md#outages"
     assert not unstated(
         [(place, constants.GRACE_MS_MAX // 1000, "seconds"), (rules, constants.GRACE_USED_MS_MIN // 1000, "second")]
     )

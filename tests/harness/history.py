@@ -19,12 +19,12 @@ from hashlib import sha256
 from itertools import count
 from typing import Any, Final
 
-from cqueue.core.types.jobs import Job
-from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue, Idempotent, NewJob, Operation
-from cqueue.core.types.queries import GetJob, GetStats, Query
-from cqueue.core.types.results import Dequeued, Enqueued, Found, Refusal, Result, Settled, Stats
-from cqueue.node import ipc
-from cqueue.web.schemas import enqueue, job
+from cqueue.server.core.types.jobs import Job
+from cqueue.server.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue, Idempotent, NewJob, Operation
+from cqueue.server.core.types.queries import GetJob, GetStats, Query
+from cqueue.server.core.types.results import Dequeued, Enqueued, Found, Refusal, Result, Settled, Stats
+from cqueue.server.node import ipc
+from cqueue.server.web.schemas import enqueue, job
 from tests.harness.client import Answer, Client, NoAnswer, NotSent
 from tests.harness.served import Mortal
 from tests.support import eventually

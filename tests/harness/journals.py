@@ -8,9 +8,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
-from cqueue.raft.clock import SystemClock
-from cqueue.raft.file_log_store import ANY_NODE, FileStore
-from cqueue.raft.pysyncobj_base import REGULAR
+from cqueue.server.raft.clock import SystemClock
+from cqueue.server.raft.file_log_store import ANY_NODE, FileStore
+from cqueue.server.raft.pysyncobj_base import REGULAR
 from tests.harness.processes import Node
 from tests.harness.served import Mortal
 from tests.support import eventually

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from cqueue import embedded_node, testing
+from cqueue import testing
+from cqueue.server import embedded_node
 from cqueue.testing import LocalQueue
 from cqueue.worker.engine.time_limits import TimeLimits
 

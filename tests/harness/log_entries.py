@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from cqueue.core.state_machine import StateMachine
+from cqueue.server.core.state_machine import StateMachine
 
 if TYPE_CHECKING:
     import pytest

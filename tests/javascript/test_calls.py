@@ -12,7 +12,7 @@ from cqueue.testing import LocalQueue
 from tests.harness.https import DevCa
 from tests.harness.processes import START_S
 from tests.javascript.package import start
-from tests.raft.authority import Authority
+from tests.server.raft.authority import Authority
 
 pytestmark = pytest.mark.javascript
 

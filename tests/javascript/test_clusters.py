@@ -6,7 +6,7 @@ import pytest
 
 from tests.javascript.package import start
 from tests.javascript.programs import HEAD
-from tests.web.clusters.two_clusters import OLD_FILE, Two
+from tests.server.web.clusters.two_clusters import OLD_FILE, Two
 
 pytestmark = [pytest.mark.javascript, pytest.mark.usefixtures("subprocesses")]
 

@@ -9,7 +9,7 @@ import pytest
 import cqueue
 from cqueue import Client, Owner
 from cqueue.client.codecs import Codecs
-from cqueue.core.memory.job_memory import tail
+from cqueue.server.core.memory.job_memory import tail
 from tests.client.encrypted import ACME, BOLT, LOOKALIKE, PRIVATE, echoing, encryption, key_of
 from tests.harness.log_entries import recorded_entries
 from tests.javascript.coded_program import run
@@ -126,7 +126,7 @@ def test_no_value_of_a_generated_program_reaches_a_node(project, tmp_path, monke
 
 
 def test_the_page_describes_encrypted_values_and_errors(run, project, wording):
-    shutil.copy(Path(cqueue.__file__).parent / "web/ui/static/format.js", project / "format.mjs")
+    shutil.copy(Path(cqueue.__file__).parent / "server/web/ui/static/format.js", project / "format.mjs")
     codecs = Codecs(encryption())
     value, error = (
         codecs.encode(json.dumps(PRIVATE * 99).encode(), Owner()).decode(),

@@ -7,9 +7,9 @@ import pytest
 from tests.harness.processes import CQUEUE
 from tests.javascript.package import start
 from tests.javascript.programs import HEAD
-from tests.raft.authority import Authority
+from tests.server.raft.authority import Authority
+from tests.server.web.callers import Callers
 from tests.support import eventually
-from tests.web.callers import Callers
 
 pytestmark = pytest.mark.javascript
 

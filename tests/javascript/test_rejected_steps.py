@@ -2,9 +2,9 @@
 
 import pytest
 
-from cqueue.node import ipc
-from cqueue.node.ipc import Failure
-from cqueue.replica.host_checks import HostChecks
+from cqueue.server.node import ipc
+from cqueue.server.node.ipc import Failure
+from cqueue.server.replica.host_checks import HostChecks
 
 pytestmark = pytest.mark.javascript
 

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 from tests.harness.processes import START_S
 from tests.javascript.package import start
 from tests.javascript.programs import HEAD
-from tests.web.clusters.two_clusters import Two
+from tests.server.web.clusters.two_clusters import Two
 
 pytestmark = pytest.mark.javascript
 

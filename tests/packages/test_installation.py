@@ -36,7 +36,8 @@ with Client(sys.argv[1]) as client:
     print(client.conclude(job, result="sent").status)
 """
 BOTH_RUN: Final = (
-    "import cqueue.node.supervisor, cqueue.web.server.app, cqueue.replica.event_loop, cqueue.client.sync_client"
+    "import cqueue.server.node.supervisor, cqueue.server.web.serving.app, cqueue.server.replica.event_loop,"
+    " cqueue.client.sync_client"
 )
 
 each_python = pytest.mark.parametrize("python", INTERPRETERS.values(), ids=INTERPRETERS.keys())

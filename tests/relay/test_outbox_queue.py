@@ -10,7 +10,7 @@ import pytest
 from cqueue import App, Client
 from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.harness.processes import START_S, environment
-from tests.web.callers import Callers
+from tests.server.web.callers import Callers
 
 SHOP = """
 import os

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from msgspec.structs import replace
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import log_entry
-from cqueue.core.types.feature_level import LEVEL, V0_5, V0_6, V0_7, V0_8
-from cqueue.core.types.jobs import DependsOn
-from cqueue.core.types.operations import (
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types.feature_level import LEVEL, V0_5, V0_6, V0_7, V0_8
+from cqueue.server.core.types.jobs import DependsOn
+from cqueue.server.core.types.operations import (
     Conclusion,
     Dequeue,
     DequeueKey,
@@ -34,7 +34,7 @@ from cqueue.core.types.operations import (
     Spawning,
     Update,
 )
-from cqueue.core.types.queries import (
+from cqueue.server.core.types.queries import (
     CountLeft,
     Explain,
     GetChildren,
@@ -52,8 +52,8 @@ from cqueue.core.types.queries import (
     ListSchedules,
     ScopedQuery,
 )
-from cqueue.core.types.results import Page, QueueState
-from tests.core.driver import batch, encode
+from cqueue.server.core.types.results import Page, QueueState
+from tests.server.core.driver import batch, encode
 from tests.simulation.strategies import (
     CONSUMERS,
     LEASES_MS,

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.operations import Enqueue, NewJob
-from cqueue.node import ipc
-from cqueue.node.ipc import Order
+from cqueue.server.core.types.feature_level import LEVEL
+from cqueue.server.core.types.operations import Enqueue, NewJob
+from cqueue.server.node import ipc
+from cqueue.server.node.ipc import Order
 from tools.simulation.cluster import Cluster, Setup
 from tools.simulation.virtual_time import World
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from itertools import zip_longest
 from typing import Any
 
-from cqueue.core.state_machine import Applied
-from cqueue.core.types.queries import Explain, GetHistory, GetJob, ListQueues
-from tests.core.driver import Driver
+from cqueue.server.core.state_machine import Applied
+from cqueue.server.core.types.queries import Explain, GetHistory, GetJob, ListQueues
+from tests.server.core.driver import Driver
 from tools.simulation.model import Model, show
 from tools.simulation.model.responses import answer
 

@@ -3,7 +3,7 @@
 import pytest
 
 from cqueue.client.transport import retry
-from cqueue.core.types.rules import Rules
+from cqueue.server.core.types.rules import Rules
 from tools.simulation import calls
 from tools.simulation.cluster import Cluster, Setup
 from tools.simulation.runner import judge, simulated

@@ -7,10 +7,10 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import log_entry
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.operations import (
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types.feature_level import LEVEL
+from cqueue.server.core.types.operations import (
     Dequeue,
     DropLimit,
     Enqueue,
@@ -21,10 +21,10 @@ from cqueue.core.types.operations import (
     Release,
     SetLimit,
 )
-from cqueue.core.types.queries import GetStats, Query
-from cqueue.core.types.results import Dequeued, Result
-from cqueue.core.types.settings import LimitSettings
-from cqueue.node import ipc
+from cqueue.server.core.types.queries import GetStats, Query
+from cqueue.server.core.types.results import Dequeued, Result
+from cqueue.server.core.types.settings import LimitSettings
+from cqueue.server.node import ipc
 from tools.simulation.checkers import check, search
 from tools.simulation.workload import Request, encode
 

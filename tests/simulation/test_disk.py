@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cqueue.raft.data_directory import JOURNAL
-from cqueue.raft.segment import Segment
+from cqueue.server.raft.data_directory import JOURNAL
+from cqueue.server.raft.segment import Segment
 from cqueue.system.files import sync_directory
 from tools.simulation.cluster import Cluster, Setup
 from tools.simulation.disk import Disk

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from cqueue.core.types import operations as ops
-from cqueue.core.types.jobs import DependsOn, Options, Unique
-from tests.core.driver import LEASE_MS
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.jobs import DependsOn, Options, Unique
+from tests.server.core.driver import LEASE_MS
 from tests.simulation.compared import Compared
 from tests.support import SEED
 

@@ -6,9 +6,9 @@ and a story for each new kind of request. Work inside C, such as `sorted` withou
 
 import pytest
 
-from cqueue.core.handlers import diagnosis
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures import (
+from cqueue.server.core.handlers import diagnosis
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.structures import (
     fair_queue,
     id_sets,
     keyed_jobs,
@@ -16,11 +16,11 @@ from cqueue.core.structures import (
     selections,
     timers,
 )
-from cqueue.core.types import constants, queries
-from cqueue.core.types import operations as ops
-from cqueue.core.types.jobs import DependsOn, GroupKeys, Options, Unique
-from cqueue.core.types.settings import LimitSettings
-from tests.core.driver import START_MS
+from cqueue.server.core.types import constants, queries
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.jobs import DependsOn, GroupKeys, Options, Unique
+from cqueue.server.core.types.settings import LimitSettings
+from tests.server.core.driver import START_MS
 from tests.simulation.work import TYPES, Node
 
 SIZES = (100, 600)

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
-from cqueue.core.types.jobs import IN_PROGRESS, Job
-from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue, NewJob, Operation
-from cqueue.core.types.results import Dequeued, Enqueued, Result
-from cqueue.node import ipc
-from tests.core.driver import Driver
+from cqueue.server.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.server.core.types.jobs import IN_PROGRESS, Job
+from cqueue.server.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue, NewJob, Operation
+from cqueue.server.core.types.results import Dequeued, Enqueued, Result
+from cqueue.server.node import ipc
+from tests.server.core.driver import Driver
 from tools.simulation import checkers
 from tools.simulation.checkers import Call, Undecided, is_linearizable
 from tools.simulation.runner import run

@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from cqueue.core.types import log_entry
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types.feature_level import LEVEL
 from tools.simulation.cluster import LogTime
 
 

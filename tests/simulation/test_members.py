@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from pysyncobj import syncobj
 
-from cqueue.core.types.log_entry import UnreadableEntry
-from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
-from cqueue.raft.configuration import MEMBERS
-from cqueue.raft.member_changes import REMOVED_GRACE_S
-from cqueue.raft.messages import Message
-from cqueue.raft.pysyncobj_base import FOLLOWER
+from cqueue.server.core.types.log_entry import UnreadableEntry
+from cqueue.server.node.ipc import ADD, REMOVE, TRANSFER, Order
+from cqueue.server.raft.configuration import MEMBERS
+from cqueue.server.raft.member_changes import REMOVED_GRACE_S
+from cqueue.server.raft.messages import Message
+from cqueue.server.raft.pysyncobj_base import FOLLOWER
 from tests.simulation.clusters import consensus_of, done, enqueued, given_cluster, leader_of, ordered, run, until
 from tools.simulation.virtual_time import World
 

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from cqueue.core.types import constants
-from cqueue.core.types import operations as ops
-from cqueue.core.types.jobs import Options, Unique
-from tests.core.driver import Driver, is_sound
+from cqueue.server.core.types import constants
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.jobs import Options, Unique
+from tests.server.core.driver import Driver, is_sound
 from tests.support import SEED
 from tools.simulation.model import Model, show
 

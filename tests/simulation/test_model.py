@@ -11,9 +11,9 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from cqueue.core.structures import id_sets, sharded
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.server.core.structures import id_sets, sharded
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import LEVEL, LEVEL_FIRST
 from tests.simulation.against_model import QueueAgainstModel
 
 IN_GATE = {(LEVEL_FIRST, 1), (LEVEL - 1, 1), (LEVEL, 1)}

@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.jobs import Unique
-from cqueue.core.types.operations import (
+from cqueue.server.core.types.jobs import Unique
+from cqueue.server.core.types.operations import (
     ChangeSchedule,
     Dequeue,
     NewJob,

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.operations import Dequeue, Extend, Extension, Operation
+from cqueue.server.core.types.operations import Dequeue, Extend, Extension, Operation
 from tools.simulation import mutations
 from tools.simulation.cluster import Setup
 from tools.simulation.runner import simulated

@@ -12,11 +12,11 @@ from typing import Any, Final
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.job_changes import PROPERTIES, RULES, JobChange, Property
-from cqueue.core.state.relations import UniqueKeys
-from cqueue.core.types.feature_level import LEVEL, V0_3, V0_4
-from cqueue.core.types.jobs import WAITING, Attribute, Backoff, DependsOn, GroupKeys, Job, Status, Unique
-from cqueue.core.types.operations import (
+from cqueue.server.core.lifecycle.job_changes import PROPERTIES, RULES, JobChange, Property
+from cqueue.server.core.state.relations import UniqueKeys
+from cqueue.server.core.types.feature_level import LEVEL, V0_3, V0_4
+from cqueue.server.core.types.jobs import WAITING, Attribute, Backoff, DependsOn, GroupKeys, Job, Status, Unique
+from cqueue.server.core.types.operations import (
     Changes,
     Conclude,
     Conclusion,
@@ -31,9 +31,9 @@ from cqueue.core.types.operations import (
     Scoped,
     Update,
 )
-from cqueue.core.types.queries import GetJob
-from cqueue.core.types.rules import Rules
-from tests.core.driver import word
+from cqueue.server.core.types.queries import GetJob
+from cqueue.server.core.types.rules import Rules
+from tests.server.core.driver import word
 from tests.simulation.compared import Compared
 from tools.simulation.model import show
 

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from cqueue.archive.moments import pause_all
-from cqueue.core.types import operations as ops
-from cqueue.core.types.queries import GetJob, ListJobs
+from cqueue.server.archive.moments import pause_all
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.queries import GetJob, ListJobs
 from tests.simulation.compared import Compared, differences, fail_if
 from tools.simulation.model import show
 from tools.simulation.model.responses import answer

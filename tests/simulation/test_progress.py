@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.state_machine import StateMachine
+from cqueue.server.core.state_machine import StateMachine
 from tools.simulation import mutations
 from tools.simulation.runner import check_progress, simulated
 

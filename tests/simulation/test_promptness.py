@@ -12,10 +12,10 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.operations import Dequeue
-from cqueue.node import ipc
-from cqueue.replica.replica import Replica
-from tests.replica.simulated import Asked, leader_and_others, replica_of, replicas, until
+from cqueue.server.core.types.operations import Dequeue
+from cqueue.server.node import ipc
+from cqueue.server.replica.replica import Replica
+from tests.server.replica.simulated import Asked, leader_and_others, replica_of, replicas, until
 from tests.support import SEED
 from tools.simulation.cluster import Cluster, Setup
 from tools.simulation.runner import simulated

@@ -2,9 +2,9 @@
 
 import pytest
 
-from cqueue.raft import log_replication
-from cqueue.raft.lag import Lag
-from tests.replica.simulated import replica_of
+from cqueue.server.raft import log_replication
+from cqueue.server.raft.lag import Lag
+from tests.server.replica.simulated import replica_of
 from tools.simulation.archiving import Nodes
 from tools.simulation.cluster import Setup
 from tools.simulation.runner import simulated

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.handlers import consumer_verbs
-from cqueue.core.lifecycle.transitions import finish
-from cqueue.core.state.state import State
-from cqueue.core.state_machine import Applied
-from cqueue.core.types import constants, log_entry
-from cqueue.core.types.jobs import GroupKeys, OrderKey
-from cqueue.core.types.operations import (
+from cqueue.server.core.handlers import consumer_verbs
+from cqueue.server.core.lifecycle.transitions import finish
+from cqueue.server.core.state.state import State
+from cqueue.server.core.state_machine import Applied
+from cqueue.server.core.types import constants, log_entry
+from cqueue.server.core.types.jobs import GroupKeys, OrderKey
+from cqueue.server.core.types.operations import (
     Conclude,
     Conclusion,
     Dequeue,
@@ -32,8 +32,8 @@ from cqueue.core.types.operations import (
     Spawning,
     StepError,
 )
-from cqueue.core.types.settings import LimitSettings
-from tests.core.driver import LEASE_MS, Driver
+from cqueue.server.core.types.settings import LimitSettings
+from tests.server.core.driver import LEASE_MS, Driver
 from tools.simulation.rule_checkers import OrderChecker, Policies, Unfinished
 
 Claims = Callable[[State], Iterable[tuple[object, str, Any]]]

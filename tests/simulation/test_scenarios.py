@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cqueue.raft import node
+from cqueue.server.raft import node
 from tests.harness.wording import without_numbers
 from tests.simulation.rest import checked_at_rest  # noqa: F401
 from tools.simulation.__main__ import simulate

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.operations import NewJob, Options, Plan, Planned, Rule, ScheduleSettings, SetSchedule
-from cqueue.core.types.results import Accepted
-from cqueue.node import cron, ipc
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import constants, log_entry
+from cqueue.server.core.types.feature_level import LEVEL
+from cqueue.server.core.types.operations import NewJob, Options, Plan, Planned, Rule, ScheduleSettings, SetSchedule
+from cqueue.server.core.types.results import Accepted
+from cqueue.server.node import cron, ipc
 from tests.simulation.clusters import given_cluster, leader_of, run, until
 from tools.simulation.cluster import Cluster
 from tools.simulation.rule_checkers import TAG, Slots

@@ -2,12 +2,12 @@
 
 import pytest
 
-from cqueue.core.types.jobs import IN_PROGRESS
-from cqueue.core.types.operations import Dequeue
-from cqueue.node import ipc
-from cqueue.raft import log_replication, raft_log
+from cqueue.server.core.types.jobs import IN_PROGRESS
+from cqueue.server.core.types.operations import Dequeue
+from cqueue.server.node import ipc
+from cqueue.server.raft import log_replication, raft_log
 from tests.harness.wording import without_numbers
-from tests.replica.simulated import answered, operate, replica_of
+from tests.server.replica.simulated import answered, operate, replica_of
 from tools.simulation.cluster import Setup
 from tools.simulation.runner import judge, run, simulated
 from tools.simulation.scenario_steps import Stage, is_done

@@ -14,13 +14,13 @@ from random import Random
 import pytest
 from pysyncobj import syncobj
 
-from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
-from cqueue.node import ipc
-from cqueue.node.ipc import Order
-from cqueue.raft import log_replication, rejoin
-from cqueue.raft.messages import FIELDS
+from cqueue.server.core.types.operations import Dequeue, Enqueue, NewJob
+from cqueue.server.node import ipc
+from cqueue.server.node.ipc import Order
+from cqueue.server.raft import log_replication, rejoin
+from cqueue.server.raft.messages import FIELDS
 from tests.harness.patches import patch
-from tests.replica.simulated import ENQUEUE, Asked, answered, operate, replica_of, until
+from tests.server.replica.simulated import ENQUEUE, Asked, answered, operate, replica_of, until
 from tests.simulation.rest import leftovers
 from tools.simulation.cluster import Cluster, Setup
 from tools.simulation.disk import Disk

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.state.change_feed import ChangeFilter
-from cqueue.core.types.jobs import GroupKeys
-from cqueue.core.types.operations import (
+from cqueue.server.core.state.change_feed import ChangeFilter
+from cqueue.server.core.types.jobs import GroupKeys
+from cqueue.server.core.types.operations import (
     Conclude,
     Conclusion,
     Dequeue,
@@ -25,8 +25,8 @@ from cqueue.core.types.operations import (
     Release,
     SetQueue,
 )
-from cqueue.core.types.results import Dequeued, Enqueued
-from cqueue.node.ipc import FOLLOW, RESULT, encode
+from cqueue.server.core.types.results import Dequeued, Enqueued
+from cqueue.server.node.ipc import FOLLOW, RESULT, encode
 from tools.simulation.cluster import Setup
 from tools.simulation.scenario_steps import Stage, is_done
 from tools.simulation.workload import Request, decode, submit

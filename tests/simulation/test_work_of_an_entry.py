@@ -11,12 +11,12 @@ from typing import Any, Final, get_args
 
 import pytest
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import constants
-from cqueue.core.types import operations as ops
-from cqueue.core.types.jobs import Backoff, GroupKeys, Options, Unique
-from cqueue.core.types.settings import LimitSettings, QueueSettings
-from tests.core.driver import START_MS, Driver
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import constants
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.jobs import Backoff, GroupKeys, Options, Unique
+from cqueue.server.core.types.settings import LimitSettings, QueueSettings
+from tests.server.core.driver import START_MS, Driver
 from tests.simulation.work import counting_lines
 
 SMALL: Final = 50

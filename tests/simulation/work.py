@@ -6,10 +6,10 @@ from random import Random
 
 from msgspec.structs import replace
 
-from cqueue.core.handlers.dequeue import needs_index
-from cqueue.core.types import operations as ops
-from cqueue.core.types.results import Refusal
-from tests.core.driver import Driver
+from cqueue.server.core.handlers.dequeue import needs_index
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.results import Refusal
+from tests.server.core.driver import Driver
 
 TYPES = ("mail", "scan", "bill", "sync")
 

@@ -1,4 +1,4 @@
-"""`gather` with `at_once`, as a task sees it. tests/core/handlers/test_at_once.py has the rules of the queue."""
+"""`gather` with `at_once`, as a task sees it. tests/server/core/handlers/test_at_once.py has the rules of the queue."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from cqueue import App, AsyncClient, Client, Dead, Encryption, JobFailed, JobNotFinished, Refused, context
 from cqueue.client.job_reader import CodecError, DecodeError
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 from cqueue.tasks import many_results
 from cqueue.tasks.unsent import NotSent
 from cqueue.testing import LocalQueue

@@ -10,7 +10,7 @@ from cqueue import App, Encryption, JobFailed, Refused, context, testing
 from cqueue.client.sync_client import Client
 from cqueue.client.transport.async_http import Http as AsyncHttp
 from cqueue.client.transport.blocking_http import Http
-from cqueue.web.replica.client import ReplicaClient
+from cqueue.server.web.replica.client import ReplicaClient
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.steps import step_times

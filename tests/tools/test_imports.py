@@ -8,13 +8,13 @@ from tools.imports import refusals
 @pytest.mark.parametrize(
     ("path", "source", "is_refused"),
     [
-        ("tests/core/test_a.py", "from tests.core.test_b import given_job", True),
-        ("tests/core/helper.py", "from tests.core import test_b", True),
-        ("tests/core/test_a.py", "def f():\n    import tests.core.test_b", True),
-        ("tests/core/test_a.py", "from .test_b import given_job", True),
+        ("tests/server/core/test_a.py", "from tests.server.core.test_b import given_job", True),
+        ("tests/server/core/helper.py", "from tests.server.core import test_b", True),
+        ("tests/server/core/test_a.py", "def f():\n    import tests.server.core.test_b", True),
+        ("tests/server/core/test_a.py", "from .test_b import given_job", True),
         ("benchmarks/rates.py", "from tests.support import eventually", True),
         ("tools/pages.py", "import benchmarks.guard", True),
-        ("tests/core/test_a.py", "from tests.core.driver import Driver\nimport benchmarks.guard", False),
+        ("tests/server/core/test_a.py", "from tests.server.core.driver import Driver\nimport benchmarks.guard", False),
         ("benchmarks/rates.py", "from tools.releases import export", False),
     ],
 )

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 import cqueue
-from cqueue.core.state.outages import Grace
+from cqueue.server.core.state.outages import Grace
 from cqueue.worker.engine import courier
 from cqueue.worker.engine.decisions import decide
 from cqueue.worker.handler_run import HandlerRun

@@ -27,8 +27,8 @@ import msgspec
 
 from cqueue.client.models import Outcome
 from cqueue.client.transport.sends import NotSent, Response, Send
-from cqueue.web.schemas import enqueue, job
-from cqueue.web.schemas.settle import VERBS
+from cqueue.server.web.schemas import enqueue, job
+from cqueue.server.web.schemas.settle import VERBS
 from cqueue.worker.engine import engine, executors
 from cqueue.worker.engine.lease_keeper import LeaseKeeper
 from cqueue.worker.engine.watched_client import WatchedClient

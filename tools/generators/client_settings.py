@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from msgspec.structs import FieldInfo, fields
 
-from cqueue.core.types.operations import SetQueue
-from cqueue.core.types.settings import RETRY_DEFAULTS, QueueSettings
-from cqueue.web.schemas.queues import SETTINGS, SettingsAnswer
+from cqueue.server.core.types.operations import SetQueue
+from cqueue.server.core.types.settings import RETRY_DEFAULTS, QueueSettings
+from cqueue.server.web.schemas.queues import SETTINGS, SettingsAnswer
 
 CLIENT: Final = Path(__file__).parents[2] / "cqueue" / "client"
 _HEAD: Final = '''"""The settings of a queue. `make contract` writes this module from the server's table."""

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from cqueue.client import explanations
+from cqueue.server.web.http.spellings import NullableBody
+from cqueue.server.web.serving.openapi import subclasses_of
 from cqueue.text import hints
-from cqueue.web.http.spellings import NullableBody
-from cqueue.web.server.openapi import subclasses_of
 from cqueue.worker.engine import refusals
 from tools.generators.openapi import COPY
 

@@ -9,9 +9,9 @@ from typing import Any, get_args
 
 import msgspec
 
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
+from cqueue.server.web.schemas import enqueue, fields
 from cqueue.text.formatting import NOT_PLAIN, PLAIN_TEXT
-from cqueue.web.schemas import enqueue, fields
 
 ROOT = Path(__file__).parents[2]
 JOB = msgspec.json.schema(enqueue.OneBody)

@@ -6,10 +6,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from cqueue.node.config import Settings
-from cqueue.web.replica.link import ReplicaLink
-from cqueue.web.server.app import create_app
-from cqueue.web.server.openapi import document_json
+from cqueue.server.node.config import Settings
+from cqueue.server.web.replica.link import ReplicaLink
+from cqueue.server.web.serving.app import create_app
+from cqueue.server.web.serving.openapi import document_json
 
 if TYPE_CHECKING:
     from flask import Flask

@@ -14,10 +14,10 @@ from pathlib import Path
 from posixpath import relpath
 from typing import Any, Final, is_typeddict
 
-from cqueue.core.lifecycle.job_changes import PROPERTIES, RULES, Rule
-from cqueue.node import config
-from cqueue.node.metrics import METRICS
-from cqueue.web.http.problems import KINDS
+from cqueue.server.core.lifecycle.job_changes import PROPERTIES, RULES, Rule
+from cqueue.server.node import config
+from cqueue.server.node.metrics import METRICS
+from cqueue.server.web.http.problems import KINDS
 from cqueue.worker import settings as worker_settings
 from tools.generators.log_events import events, only_of_node_js
 from tools.generators.python_api import MODULES, WITH_FRAMEWORK, described

@@ -23,7 +23,7 @@ from playwright.sync_api import Page, sync_playwright
 
 from cqueue import testing
 from cqueue.client.models import Job
-from cqueue.embedded_node import MovableClock
+from cqueue.server.embedded_node import MovableClock
 from tools.chromium import ARGUMENTS, CHROMIUM
 
 WIDTH: Final = 1440

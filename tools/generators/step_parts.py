@@ -41,7 +41,7 @@ def made() -> dict[Path, str]:
     table = {"constants": "\n".join(constants), "columns": json.dumps(columns, indent=2)}
     return {
         ROOT / "packages/javascript/src/step-parts.ts": MODULE.substitute(table | TYPESCRIPT),
-        ROOT / "cqueue/web/ui/static/step-parts.js": MODULE.substitute(table | JAVASCRIPT),
+        ROOT / "cqueue/server/web/ui/static/step-parts.js": MODULE.substitute(table | JAVASCRIPT),
     }
 
 

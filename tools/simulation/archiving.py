@@ -14,13 +14,13 @@ from zlib import crc32
 
 import msgspec
 
-from cqueue.archive import moments
-from cqueue.archive.archiver import Archiver
-from cqueue.archive.folder import OPEN, Folder
 from cqueue.errors import CqueueError, Unavailable, Unusable
-from cqueue.node import ipc
-from cqueue.raft import snapshots
-from cqueue.replica.log_readers import LogPage
+from cqueue.server.archive import moments
+from cqueue.server.archive.archiver import Archiver
+from cqueue.server.archive.folder import OPEN, Folder
+from cqueue.server.node import ipc
+from cqueue.server.raft import snapshots
+from cqueue.server.replica.log_readers import LogPage
 from cqueue.system import files
 from tools.simulation import forks
 from tools.simulation.cluster import Cluster, SimNode
@@ -46,7 +46,7 @@ def at_once(work: Callable[[], None]) -> Future[None]:
 
 
 class Nodes:
-    """Reads from the simulated nodes without delay; see `cqueue.archive.archiver.Source`."""
+    """Reads from the simulated nodes without delay; see `cqueue.server.archive.archiver.Source`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -15,14 +15,14 @@ from itertools import permutations
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import log_entry
-from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.jobs import GroupKeys, Job, Options
-from cqueue.core.types.results import Dequeued
-from cqueue.core.types.settings import LimitSettings
-from cqueue.node import ipc
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.feature_level import LEVEL
+from cqueue.server.core.types.jobs import GroupKeys, Job, Options
+from cqueue.server.core.types.results import Dequeued
+from cqueue.server.core.types.settings import LimitSettings
+from cqueue.server.node import ipc
 from tools.simulation.cluster import Setup
 from tools.simulation.scenario_steps import Stage
 from tools.simulation.workload import Request, decode, encode, submit

@@ -28,15 +28,15 @@ from cqueue.client.transport.hedging import PASSED_OVER, Race, check_of
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.client.transport.retry import Attempts, Pause, RetryPolicy
 from cqueue.client.transport.sends import Lost, NotSent, Response, Send, SendOutcome
-from cqueue.core.types import log_entry
-from cqueue.core.types import operations as ops
-from cqueue.core.types.constants import KEY_MS
-from cqueue.core.types.feature_level import V0_9
-from cqueue.core.types.jobs import Options
-from cqueue.core.types.results import Enqueued, Refusal, Result, Settled
-from cqueue.core.types.settings import LimitSettings
 from cqueue.errors import CqueueError, OutcomeUnknown
-from cqueue.node import ipc
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.constants import KEY_MS
+from cqueue.server.core.types.feature_level import V0_9
+from cqueue.server.core.types.jobs import Options
+from cqueue.server.core.types.results import Enqueued, Refusal, Result, Settled
+from cqueue.server.core.types.settings import LimitSettings
+from cqueue.server.node import ipc
 from tools.simulation.cluster import Cluster, SimNode
 from tools.simulation.forks import ForkedLog
 from tools.simulation.mutations import replaced

@@ -30,15 +30,15 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import constants, log_entry
-from cqueue.core.types.constants import KEY_MS
-from cqueue.core.types.feature_level import LEVEL, V0_6
-from cqueue.core.types.id_ranges import TOKENS_PER_MS
-from cqueue.core.types.jobs import IN_PROGRESS
-from cqueue.core.types.operations import Dequeue, Held, Idempotent, Operation, PerJob, Release
-from cqueue.core.types.queries import Query
-from cqueue.core.types.results import (
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import constants, log_entry
+from cqueue.server.core.types.constants import KEY_MS
+from cqueue.server.core.types.feature_level import LEVEL, V0_6
+from cqueue.server.core.types.id_ranges import TOKENS_PER_MS
+from cqueue.server.core.types.jobs import IN_PROGRESS
+from cqueue.server.core.types.operations import Dequeue, Held, Idempotent, Operation, PerJob, Release
+from cqueue.server.core.types.queries import Query
+from cqueue.server.core.types.results import (
     Dequeued,
     Done,
     Enqueued,
@@ -50,7 +50,7 @@ from cqueue.core.types.results import (
     ScheduleFound,
     Settled,
 )
-from cqueue.node import ipc
+from cqueue.server.node import ipc
 from tools.simulation import invariants
 from tools.simulation.forks import ForkedLog
 from tools.simulation.model import Model, show

@@ -17,24 +17,24 @@ from zlib import crc32
 import pysyncobj.syncobj as pysyncobj_module
 from msgspec import Struct
 
-from cqueue.core.state.change_feed import ChangeFilter
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN, level_of
-from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.errors import Unusable
-from cqueue.node.ipc import ADD, encode
-from cqueue.raft import rejoin
-from cqueue.raft.clock import SLEW
-from cqueue.raft.compaction import TRAILING_ENTRIES
-from cqueue.raft.configuration import MEMBERS, decode_members, history_of
-from cqueue.raft.file_log_store import FileStore
-from cqueue.raft.node import Consensus
-from cqueue.raft.pysyncobj_base import NO_OP, REGULAR, Timing
-from cqueue.raft.raft_log import Entry, NotWritten, Store
-from cqueue.raft.snapshots import FileSnapshots
-from cqueue.replica import backups, event_loop
-from cqueue.replica.replica import Replica
+from cqueue.server.core.state.change_feed import ChangeFilter
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import constants, log_entry
+from cqueue.server.core.types.feature_level import LEVEL, LEVEL_MIN, level_of
+from cqueue.server.core.types.log_entry import UnreadableEntry
+from cqueue.server.node.ipc import ADD, encode
+from cqueue.server.raft import rejoin
+from cqueue.server.raft.clock import SLEW
+from cqueue.server.raft.compaction import TRAILING_ENTRIES
+from cqueue.server.raft.configuration import MEMBERS, decode_members, history_of
+from cqueue.server.raft.file_log_store import FileStore
+from cqueue.server.raft.node import Consensus
+from cqueue.server.raft.pysyncobj_base import NO_OP, REGULAR, Timing
+from cqueue.server.raft.raft_log import Entry, NotWritten, Store
+from cqueue.server.raft.snapshots import FileSnapshots
+from cqueue.server.replica import backups, event_loop
+from cqueue.server.replica.replica import Replica
 from tools.simulation.disk import Crashed, Disk
 from tools.simulation.journal import SimJournal, SimWriter
 from tools.simulation.network import Network, SimTransport
@@ -248,7 +248,7 @@ class Cluster:
             self.wake(node_id)
 
     def _stop(self, node: SimNode, why: str) -> None:
-        """Stop a node as `cqueue.replica.event_loop.run` does, for any reason."""
+        """Stop a node as `cqueue.server.replica.event_loop.run` does, for any reason."""
         self.world.log(f"{node.id} stops: {why}")
         if node.consensus is not None:
             with suppress(Crashed), node.disk.in_use():
@@ -376,7 +376,7 @@ class Cluster:
         return node.stop_by_s <= self.world.now_s or (node.replica.is_idle and node.consensus.changes.leave())
 
     def _run_iteration(self, node: SimNode) -> None:
-        """Run one iteration of the node's event loop, in the order of `cqueue.replica.event_loop`."""
+        """Run one iteration of the node's event loop, in the order of `cqueue.server.replica.event_loop`."""
         if node.consensus is not None and node.replica is not None:
             self.network.read(node.id)
             event_loop.step(node.consensus, node.replica, node.answer)
@@ -477,7 +477,7 @@ class SimNode:
         self._fsync = setup.fsync if setup.durable else None
 
     def open(self, writer: SimWriter, on_add: Callable[[Entry], None]) -> tuple[SimJournal, FileSnapshots]:
-        """Open what the node has stored, as `cqueue.replica.event_loop` does."""
+        """Open what the node has stored, as `cqueue.server.replica.event_loop` does."""
         if self._fsync is None:
             return SimJournal(Store(), None, self.disk, on_add), FileSnapshots(None)
         rejoin.carry_out(self.disk.path, self.clock, is_cluster=True)

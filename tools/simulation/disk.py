@@ -20,9 +20,9 @@ from typing import Any, Final
 from weakref import finalize
 
 from cqueue.errors import Unusable
-from cqueue.raft import file_log_store, raft_log, segment, snapshots
-from cqueue.raft import segment as background_sync
-from cqueue.raft.data_directory import JOURNAL, SNAPSHOT, SQLITE_JOURNAL
+from cqueue.server.raft import file_log_store, raft_log, segment, snapshots
+from cqueue.server.raft import segment as background_sync
+from cqueue.server.raft.data_directory import JOURNAL, SNAPSHOT, SQLITE_JOURNAL
 from cqueue.system import files
 from cqueue.system.files import path_of
 from tools.simulation.virtual_time import Child, Thread, World

@@ -10,14 +10,14 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Final
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import constants, log_entry
-from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.jobs import FINISHED, GroupKeys, Job, Options, has_failed
-from cqueue.core.types.queries import Explain
-from cqueue.core.types.results import Refusal
-from cqueue.core.types.settings import LimitSettings
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import constants, log_entry
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.feature_level import LEVEL
+from cqueue.server.core.types.jobs import FINISHED, GroupKeys, Job, Options, has_failed
+from cqueue.server.core.types.queries import Explain
+from cqueue.server.core.types.results import Refusal
+from cqueue.server.core.types.settings import LimitSettings
 from tools.simulation import invariants
 from tools.simulation.workload import encode
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cqueue.core.types.feature_level import V0_3
+from cqueue.server.core.types.feature_level import V0_3
 from tools.simulation.cluster import Setup
 from tools.simulation.scenario_steps import Stage, is_kind, scenario
 

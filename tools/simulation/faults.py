@@ -13,11 +13,11 @@ from functools import partial
 from itertools import permutations, product
 from typing import Final
 
-from cqueue.node import ipc
-from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
-from cqueue.raft.configuration import LIVES_LEVEL
-from cqueue.raft.messages import Message
-from cqueue.replica import event_loop
+from cqueue.server.node import ipc
+from cqueue.server.node.ipc import ADD, REMOVE, TRANSFER, Order
+from cqueue.server.raft.configuration import LIVES_LEVEL
+from cqueue.server.raft.messages import Message
+from cqueue.server.replica import event_loop
 from tools.simulation import forks
 from tools.simulation.cluster import LEVEL_SIMULATED, OPERATOR_S, Cluster, SimNode
 from tools.simulation.disk import Disk

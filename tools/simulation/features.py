@@ -8,9 +8,9 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from cqueue.core.handlers.spawn import with_fairness_key
-from cqueue.core.types.jobs import GroupKeys, Options
-from cqueue.core.types.operations import NewJob, Operation
+from cqueue.server.core.handlers.spawn import with_fairness_key
+from cqueue.server.core.types.jobs import GroupKeys, Options
+from cqueue.server.core.types.operations import NewJob, Operation
 
 FEATURES: Final = (
     "GroupKeys.fairness",

@@ -15,8 +15,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from cqueue.raft.configuration import history_of
-from cqueue.raft.raft_log import NotWritten
+from cqueue.server.raft.configuration import history_of
+from cqueue.server.raft.raft_log import NotWritten
 from tools.simulation.cluster import Cluster, SimNode
 from tools.simulation.disk import Crashed
 from tools.simulation.workload import Request

@@ -16,33 +16,33 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from cqueue.core.handlers.idempotency import SESSION_BYTES, weight_max
-from cqueue.core.handlers.receipts import listed_bytes
-from cqueue.core.lifecycle import cleanups
-from cqueue.core.lifecycle.steps import awaited_names
-from cqueue.core.memory import job_memory
-from cqueue.core.memory.accounts import RETENTION_LISTS, Account, Usage
-from cqueue.core.memory.job_memory import carried, carried_by_ready, size
-from cqueue.core.state.children import groups_of, ids_in
-from cqueue.core.state.queues import DEFAULTS, Queue
-from cqueue.core.state.relations import name_of
-from cqueue.core.state.state import State
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures import id_sets
-from cqueue.core.structures.demand import Demand
-from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.id_sets import each_of, ids_of
-from cqueue.core.structures.keyed_jobs import KeyedJobs, TypeQueue, What
-from cqueue.core.structures.limiters import KeyLimiter
-from cqueue.core.structures.ranking import Rank
-from cqueue.core.structures.ready_queue import PriorityLists, ReadyJobs
-from cqueue.core.structures.searches import Tag, tags_of
-from cqueue.core.structures.sharded import Sharded
-from cqueue.core.structures.sorted_list import SortedList
-from cqueue.core.structures.timers import NEVER_MS
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6
-from cqueue.core.types.jobs import (
+from cqueue.server.core.handlers.idempotency import SESSION_BYTES, weight_max
+from cqueue.server.core.handlers.receipts import listed_bytes
+from cqueue.server.core.lifecycle import cleanups
+from cqueue.server.core.lifecycle.steps import awaited_names
+from cqueue.server.core.memory import job_memory
+from cqueue.server.core.memory.accounts import RETENTION_LISTS, Account, Usage
+from cqueue.server.core.memory.job_memory import carried, carried_by_ready, size
+from cqueue.server.core.state.children import groups_of, ids_in
+from cqueue.server.core.state.queues import DEFAULTS, Queue
+from cqueue.server.core.state.relations import name_of
+from cqueue.server.core.state.state import State
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.structures import id_sets
+from cqueue.server.core.structures.demand import Demand
+from cqueue.server.core.structures.fair_queue import FairQueue
+from cqueue.server.core.structures.id_sets import each_of, ids_of
+from cqueue.server.core.structures.keyed_jobs import KeyedJobs, TypeQueue, What
+from cqueue.server.core.structures.limiters import KeyLimiter
+from cqueue.server.core.structures.ranking import Rank
+from cqueue.server.core.structures.ready_queue import PriorityLists, ReadyJobs
+from cqueue.server.core.structures.searches import Tag, tags_of
+from cqueue.server.core.structures.sharded import Sharded
+from cqueue.server.core.structures.sorted_list import SortedList
+from cqueue.server.core.structures.timers import NEVER_MS
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_6
+from cqueue.server.core.types.jobs import (
     BLOCKED,
     CANCELLED,
     CONCLUDED,
@@ -58,7 +58,7 @@ from cqueue.core.types.jobs import (
     Status,
     has_failed,
 )
-from cqueue.core.types.operations import reaches
+from cqueue.server.core.types.operations import reaches
 
 
 def check(machine: StateMachine) -> list[str]:
@@ -206,7 +206,7 @@ def _sorted_lists(state: State) -> Iterator[SortedList[Any]]:
 @cache
 def _may_hold_index(kind: type) -> bool:
     is_collection = issubclass(kind, dict | list | tuple | set)
-    return is_collection or kind.__module__.startswith(("cqueue.core.state.", "cqueue.core.structures."))
+    return is_collection or kind.__module__.startswith(("cqueue.server.core.state.", "cqueue.server.core.structures."))
 
 
 def _parked_jobs_are_indexed(machine: StateMachine) -> Iterator[str]:

@@ -7,8 +7,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from cqueue.raft.raft_log import Entry, Journal, NotWritten, Store
-from cqueue.raft.writer import Write, Writer
+from cqueue.server.raft.raft_log import Entry, Journal, NotWritten, Store
+from cqueue.server.raft.writer import Write, Writer
 from tools.simulation.disk import Crashed, Disk
 from tools.simulation.virtual_time import World
 

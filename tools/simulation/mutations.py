@@ -16,35 +16,35 @@ from inspect import isfunction
 from itertools import islice
 from typing import Any, Final
 
-from cqueue.core.handlers import operator_verbs, queue_settings, update
-from cqueue.core.lifecycle import expiry, finished_lists, transitions
-from cqueue.core.memory import job_memory
-from cqueue.core.state.deduplication import Sessions
-from cqueue.core.state.outages import Grace
-from cqueue.core.state.relations import UniqueKeys
-from cqueue.core.structures.ready_queue import ReadyJobs
-from cqueue.core.types.jobs import DEAD, Details, Job
-from cqueue.core.types.rules import Rules
-from cqueue.raft import compaction, log_replication, member_changes, node, slow_leader, snapshots, sqlite_journal
-from cqueue.raft.clock import LeaderClock
-from cqueue.raft.compaction import LogCompaction
-from cqueue.raft.configuration import Configuration, decode_members, majority
-from cqueue.raft.elections import Elections, Place, Recovery
-from cqueue.raft.file_log_store import FileStore
-from cqueue.raft.forced_bootstrap import Histories
-from cqueue.raft.held_proposals import HeldProposals
-from cqueue.raft.log_replication import LogReplication
-from cqueue.raft.member_changes import MemberChanges
-from cqueue.raft.membership import Membership
-from cqueue.raft.node import Consensus
-from cqueue.raft.origins import Claim
-from cqueue.raft.pysyncobj_base import REGULAR, Raft, Timing
-from cqueue.raft.raft_log import Journal, NotWritten
-from cqueue.raft.segment import Segment
-from cqueue.raft.signs_of_life import SignsOfLife
-from cqueue.raft.slow_leader import SlowLeaderTransfer
-from cqueue.replica import event_loop
-from cqueue.replica.window import Window
+from cqueue.server.core.handlers import operator_verbs, queue_settings, update
+from cqueue.server.core.lifecycle import expiry, finished_lists, transitions
+from cqueue.server.core.memory import job_memory
+from cqueue.server.core.state.deduplication import Sessions
+from cqueue.server.core.state.outages import Grace
+from cqueue.server.core.state.relations import UniqueKeys
+from cqueue.server.core.structures.ready_queue import ReadyJobs
+from cqueue.server.core.types.jobs import DEAD, Details, Job
+from cqueue.server.core.types.rules import Rules
+from cqueue.server.raft import compaction, log_replication, member_changes, node, slow_leader, snapshots, sqlite_journal
+from cqueue.server.raft.clock import LeaderClock
+from cqueue.server.raft.compaction import LogCompaction
+from cqueue.server.raft.configuration import Configuration, decode_members, majority
+from cqueue.server.raft.elections import Elections, Place, Recovery
+from cqueue.server.raft.file_log_store import FileStore
+from cqueue.server.raft.forced_bootstrap import Histories
+from cqueue.server.raft.held_proposals import HeldProposals
+from cqueue.server.raft.log_replication import LogReplication
+from cqueue.server.raft.member_changes import MemberChanges
+from cqueue.server.raft.membership import Membership
+from cqueue.server.raft.node import Consensus
+from cqueue.server.raft.origins import Claim
+from cqueue.server.raft.pysyncobj_base import REGULAR, Raft, Timing
+from cqueue.server.raft.raft_log import Journal, NotWritten
+from cqueue.server.raft.segment import Segment
+from cqueue.server.raft.signs_of_life import SignsOfLife
+from cqueue.server.raft.slow_leader import SlowLeaderTransfer
+from cqueue.server.replica import event_loop
+from cqueue.server.replica.window import Window
 from tools.simulation import forks
 from tools.simulation.cluster import Cluster
 

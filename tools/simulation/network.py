@@ -21,8 +21,8 @@ from typing import Any, Final
 
 import msgspec
 
-from cqueue.raft.messages import Message
-from cqueue.raft.pysyncobj_base import HoldingTransport
+from cqueue.server.raft.messages import Message
+from cqueue.server.raft.pysyncobj_base import HoldingTransport
 from tools.simulation.virtual_time import World
 
 DELAY_S_MIN, DELAY_S_MAX = 0.0002, 0.002

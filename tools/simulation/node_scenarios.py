@@ -5,14 +5,14 @@ from __future__ import annotations
 from functools import partial
 from shutil import rmtree
 
-from cqueue.core.types.feature_level import V0_3
-from cqueue.node import ipc
-from cqueue.node.ipc import ADD, REMOVE, Order
-from cqueue.raft.clock import AWAIT_CLOCKS_S
-from cqueue.raft.configuration import MEMBERS, decode_members
-from cqueue.raft.data_directory import JOURNAL
-from cqueue.raft.log_replication import PIECE_BYTES
-from cqueue.raft.messages import Message
+from cqueue.server.core.types.feature_level import V0_3
+from cqueue.server.node import ipc
+from cqueue.server.node.ipc import ADD, REMOVE, Order
+from cqueue.server.raft.clock import AWAIT_CLOCKS_S
+from cqueue.server.raft.configuration import MEMBERS, decode_members
+from cqueue.server.raft.data_directory import JOURNAL
+from cqueue.server.raft.log_replication import PIECE_BYTES
+from cqueue.server.raft.messages import Message
 from tools.simulation.cluster import SKEW_MS_MAX, Setup
 from tools.simulation.scenario_steps import (
     LARGE,

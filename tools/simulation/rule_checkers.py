@@ -8,10 +8,10 @@ from copy import copy
 from itertools import groupby, takewhile
 from operator import itemgetter
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import constants
-from cqueue.core.types.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, GroupKeys, Job
-from cqueue.core.types.operations import (
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, GroupKeys, Job
+from cqueue.server.core.types.operations import (
     Conclude,
     Dequeue,
     DropLimit,
@@ -28,9 +28,9 @@ from cqueue.core.types.operations import (
     Spawn,
     Update,
 )
-from cqueue.core.types.results import Dequeued, Result
-from cqueue.core.types.settings import NO_OVERRIDE, QueueSettings
-from cqueue.node import cron
+from cqueue.server.core.types.results import Dequeued, Result
+from cqueue.server.core.types.settings import NO_OVERRIDE, QueueSettings
+from cqueue.server.node import cron
 
 TAG = "schedule"
 """The tag of jobs from schedules; its value is the schedule's name."""

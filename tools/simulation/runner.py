@@ -15,11 +15,11 @@ from typing import Final
 import pysyncobj.syncobj as pysyncobj_module
 from msgspec.structs import replace
 
-from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, LEVEL_MIN
-from cqueue.node import ipc
-from cqueue.raft import compaction, raft_log
-from cqueue.replica import erasures
+from cqueue.server.core.types import constants, log_entry
+from cqueue.server.core.types.feature_level import LEVEL, LEVEL_FIRST, LEVEL_MIN
+from cqueue.server.node import ipc
+from cqueue.server.raft import compaction, raft_log
+from cqueue.server.replica import erasures
 from tools.simulation import (  # noqa: F401 - the scenarios and faults are registered
     backlogs,
     checkers,

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from cqueue.node.ipc import ADD, Order
-from cqueue.raft.configuration import LIVES_LEVEL
+from cqueue.server.node.ipc import ADD, Order
+from cqueue.server.raft.configuration import LIVES_LEVEL
 from tools.simulation import forks
 from tools.simulation.cluster import Setup
 from tools.simulation.disk import Disk

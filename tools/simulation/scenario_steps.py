@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from itertools import permutations
 from typing import Final
 
-from cqueue.core.types import log_entry
-from cqueue.core.types.operations import Enqueue, NewJob
-from cqueue.node import ipc
-from cqueue.node.ipc import Order
-from cqueue.raft.messages import Message
-from cqueue.raft.node import Consensus
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types.operations import Enqueue, NewJob
+from cqueue.server.node import ipc
+from cqueue.server.node.ipc import Order
+from cqueue.server.raft.messages import Message
+from cqueue.server.raft.node import Consensus
 from tools.simulation import forks
 from tools.simulation.cluster import REQUEST_TIMEOUT_S, Cluster, Setup
 from tools.simulation.network import Direction

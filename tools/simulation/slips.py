@@ -12,9 +12,9 @@ from functools import partial
 import pysyncobj.syncobj as pysyncobj_module
 from msgspec.structs import replace
 
-from cqueue.raft import rejoin
-from cqueue.raft.configuration import majority
-from cqueue.replica import backups
+from cqueue.server.raft import rejoin
+from cqueue.server.raft.configuration import majority
+from cqueue.server.replica import backups
 from tools.simulation import forks
 from tools.simulation.cluster import Cluster, Setup, SimNode
 from tools.simulation.disk import Disk

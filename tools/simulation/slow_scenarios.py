@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from itertools import permutations
 from typing import Final
 
-from cqueue.core.types.operations import Dequeue, Extend, Extension, Operation
-from cqueue.node.ipc import RESULT, UNAVAILABLE
+from cqueue.server.core.types.operations import Dequeue, Extend, Extension, Operation
+from cqueue.server.node.ipc import RESULT, UNAVAILABLE
 from tools.simulation.cluster import REQUEST_TIMEOUT_S, Setup
 from tools.simulation.scenario_steps import Stage, is_done, scenario
 from tools.simulation.workload import Request, numbered, submit

@@ -12,9 +12,9 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue import step_parts
-from cqueue.core.types import operations as ops
-from cqueue.core.types import queries
-from cqueue.core.types.jobs import (
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types import queries
+from cqueue.server.core.types.jobs import (
     CANCELLED,
     DEAD,
     DEFAULT_QUEUE,
@@ -30,7 +30,7 @@ from cqueue.core.types.jobs import (
     Status,
     Unique,
 )
-from cqueue.core.types.operations import (
+from cqueue.server.core.types.operations import (
     Dequeue,
     DropLimit,
     DropQueue,
@@ -40,11 +40,11 @@ from cqueue.core.types.operations import (
     SetLimit,
     SetQueue,
 )
-from cqueue.core.types.queries import Query
-from cqueue.core.types.results import Dequeued, Done, Enqueued, Page, Result, Settled
-from cqueue.core.types.settings import KeyLimits, LimitSettings
-from cqueue.core.types.tag_hashes import hashes_of
-from cqueue.node import ipc
+from cqueue.server.core.types.queries import Query
+from cqueue.server.core.types.results import Dequeued, Done, Enqueued, Page, Result, Settled
+from cqueue.server.core.types.settings import KeyLimits, LimitSettings
+from cqueue.server.core.types.tag_hashes import hashes_of
+from cqueue.server.node import ipc
 from tools.simulation.cluster import Cluster
 from tools.simulation.features import Subset
 from tools.simulation.rule_checkers import TAG
@@ -63,7 +63,7 @@ decode: Callable[[bytes], Result] = msgspec.msgpack.Decoder(Result).decode
 class Request:
     """One request. A retry under the same key is another `Request` with the same number.
 
-    Times are in simulated seconds. `outcome`, `index` and `body` come from the reply, see `cqueue.node.ipc`. Without a
+    Times are in simulated seconds. `outcome`, `index` and `body` come from the reply, see `server.node.ipc`. Without a
     reply, `answered_s` and `outcome` are None.
     """
 

@@ -17,21 +17,21 @@ from urllib.parse import urlencode
 import msgspec
 
 from cqueue import logs
-from cqueue.archive import checklist, exports, losses, moments, sources
-from cqueue.archive.archiver import Archiver
-from cqueue.archive.folder import Folder, Reader
 from cqueue.cli import output
 from cqueue.cli.client import AdminClient, NodeOptions, administer, each_node
-from cqueue.core.state.state import State
-from cqueue.core.types.jobs import FINISHED, Job
 from cqueue.errors import CqueueError, Unavailable, Unusable
-from cqueue.raft.clock import SystemClock
-from cqueue.raft.data_directory import JOURNAL
-from cqueue.raft.stored_log import StoredLog, is_data_directory
-from cqueue.replica.bugs import operations_in
-from cqueue.replica.log_readers import LogPage
+from cqueue.server.archive import checklist, exports, losses, moments, sources
+from cqueue.server.archive.archiver import Archiver
+from cqueue.server.archive.folder import Folder, Reader
+from cqueue.server.core.state.state import State
+from cqueue.server.core.types.jobs import FINISHED, Job
+from cqueue.server.raft.clock import SystemClock
+from cqueue.server.raft.data_directory import JOURNAL
+from cqueue.server.raft.stored_log import StoredLog, is_data_directory
+from cqueue.server.replica.bugs import operations_in
+from cqueue.server.replica.log_readers import LogPage
+from cqueue.server.web.schemas.fields import time_text
 from cqueue.text.formatting import escaped
-from cqueue.web.schemas.fields import time_text
 
 log = logs.of("cqueue.cli.archive")  # the released name
 
@@ -47,7 +47,7 @@ _WRONG_TOKEN: Final = frozenset({"unauthenticated", "invalid_token", "insufficie
 
 
 class _Nodes:
-    """Reads from one node at a time; see `cqueue.archive.archiver.Source`."""
+    """Reads from one node at a time; see `cqueue.server.archive.archiver.Source`."""
 
     def __init__(self, clients: list[AdminClient]) -> None:
         self._clients = clients

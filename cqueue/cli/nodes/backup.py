@@ -31,12 +31,12 @@ from cqueue.system import files
 from cqueue.text.formatting import escaped
 
 if TYPE_CHECKING:
-    from cqueue.archive.exports import JobFilter
-    from cqueue.archive.folder import Folder
-    from cqueue.archive.moments import Moment, Until
-    from cqueue.core.state_machine import StateMachine
-    from cqueue.raft.snapshots import Image
-    from cqueue.raft.stored_log import StoredLog
+    from cqueue.server.archive.exports import JobFilter
+    from cqueue.server.archive.folder import Folder
+    from cqueue.server.archive.moments import Moment, Until
+    from cqueue.server.core.state_machine import StateMachine
+    from cqueue.server.raft.snapshots import Image
+    from cqueue.server.raft.stored_log import StoredLog
 
 ANSWER_S_MAX: Final = 660.0
 """Read timeout in seconds. A node may take ten minutes to make a backup."""
@@ -130,15 +130,15 @@ def backup(
 
 def _limit_replays() -> None:
     """Until the command ends, treat a log entry that hangs like one that raises an exception."""
-    from cqueue.replica.bugs import failing_hung_entries  # noqa: PLC0415 - as above
+    from cqueue.server.replica.bugs import failing_hung_entries  # noqa: PLC0415 - as above
 
     click.get_current_context().with_resource(failing_hung_entries())
 
 
 def _save_directory(directory: Path, file: str) -> None:
-    from cqueue.archive import moments  # noqa: PLC0415 - as above
     from cqueue.cli.nodes.archive import warn  # noqa: PLC0415
-    from cqueue.raft.stored_log import StoredLog  # noqa: PLC0415
+    from cqueue.server.archive import moments  # noqa: PLC0415 - as above
+    from cqueue.server.raft.stored_log import StoredLog  # noqa: PLC0415
 
     _limit_replays()
     moment = moments.last_before_bug(StoredLog(directory), warn)
@@ -148,7 +148,7 @@ def _save_directory(directory: Path, file: str) -> None:
 
 def _save(moment: Moment, file: str) -> int:
     """Write a state as a backup file, and return its size in bytes."""
-    from cqueue.raft import snapshots  # noqa: PLC0415 - as above
+    from cqueue.server.raft import snapshots  # noqa: PLC0415 - as above
 
     pieces = snapshots.backup_pieces(moment.index, moment.term, moment.machine.snapshot_pieces, moment.history)
     with _target(file) as write:
@@ -164,7 +164,7 @@ def _download(file: str, nodes: NodeOptions, *, stale: bool) -> None:
 
 def _receive(parts: Iterator[bytes], write: Callable[[bytes], object]) -> tuple[int, int]:
     """Pass a backup to `write`. Returns its log index and its size in bytes."""
-    from cqueue.raft import snapshots  # noqa: PLC0415 - part of the server, not needed for --help
+    from cqueue.server.raft import snapshots  # noqa: PLC0415 - part of the server, not needed for --help
 
     check = snapshots.Check()
     first = next(parts)
@@ -191,7 +191,7 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
         yield sys.stdout.buffer.write
         sys.stdout.buffer.flush()
         return
-    from cqueue.raft.snapshots import PacedWriter  # noqa: PLC0415 - as above
+    from cqueue.server.raft.snapshots import PacedWriter  # noqa: PLC0415 - as above
 
     path = Path(file)
     # The default action of SIGTERM would leave the temporary file behind.
@@ -257,11 +257,11 @@ def restore(
     that owner is root, systemd changes it when it starts the service. A log entry that hangs counts as failed after 20
     seconds.
     """
-    from cqueue.archive import load_check, moments  # noqa: PLC0415 - as above
-    from cqueue.archive.folder import Folder  # noqa: PLC0415
-    from cqueue.archive.losses import amount  # noqa: PLC0415
     from cqueue.cli.nodes import archive  # noqa: PLC0415
-    from cqueue.web.schemas.fields import time_text  # noqa: PLC0415
+    from cqueue.server.archive import load_check, moments  # noqa: PLC0415 - as above
+    from cqueue.server.archive.folder import Folder  # noqa: PLC0415
+    from cqueue.server.archive.losses import amount  # noqa: PLC0415
+    from cqueue.server.web.schemas.fields import time_text  # noqa: PLC0415
 
     _check_target(data_dir, output_file)
     _limit_replays()
@@ -297,8 +297,8 @@ def _change(
     machine: StateMachine, job_ids: tuple[int, ...], queues: tuple[str, ...], *, paused: bool, pause_all: bool
 ) -> None:
     """Apply the options of a restore to its state."""
-    from cqueue.archive import losses, moments  # noqa: PLC0415 - as above
     from cqueue.cli.nodes.archive import warn  # noqa: PLC0415
+    from cqueue.server.archive import losses, moments  # noqa: PLC0415 - as above
 
     if job_ids or queues:
         left_out, cancelled_ids = moments.leave_out(machine, job_ids, queues)
@@ -314,7 +314,7 @@ def _change(
 def _install(moment: Moment, encoded: memoryview, directory: Path, *, force: bool) -> None:
     """Make a state the data of a directory. encoded: that state in its encoded form."""
     from cqueue.cli.nodes import archive  # noqa: PLC0415 - as above
-    from cqueue.replica import backups  # noqa: PLC0415
+    from cqueue.server.replica import backups  # noqa: PLC0415
 
     later = archive.later_entries(directory, moment) if force else 0
     backups.restore(moment.index, moment.term, encoded, directory, force=force)
@@ -330,9 +330,9 @@ def _state_at(
     file: str, source: Folder | StoredLog | None, until: Until, spool: str | None = None
 ) -> tuple[Moment, memoryview | None]:
     """The state in a backup file with its encoded form, or the state at a moment of a directory with None."""
-    from cqueue.archive import moments  # noqa: PLC0415 - as above
-    from cqueue.archive.folder import Folder  # noqa: PLC0415
     from cqueue.cli.nodes.archive import warn  # noqa: PLC0415
+    from cqueue.server.archive import moments  # noqa: PLC0415 - as above
+    from cqueue.server.archive.folder import Folder  # noqa: PLC0415
 
     if source is None:
         if until != moments.Until():
@@ -389,10 +389,10 @@ def inspect(
     For a backup folder, the summary says which times can be restored. Given several backups, folders or data
     directories of stopped nodes, it says which of them share a history, and which of those is newest.
     """
-    from cqueue.archive import erasures, exports, losses, moments  # noqa: PLC0415 - as above
-    from cqueue.archive.folder import Folder  # noqa: PLC0415
     from cqueue.cli.nodes import archive  # noqa: PLC0415
-    from cqueue.raft.stored_log import is_data_directory  # noqa: PLC0415
+    from cqueue.server.archive import erasures, exports, losses, moments  # noqa: PLC0415 - as above
+    from cqueue.server.archive.folder import Folder  # noqa: PLC0415
+    from cqueue.server.raft.stored_log import is_data_directory  # noqa: PLC0415
 
     _limit_replays()
     is_directory = Path(file).is_dir() and is_data_directory(Path(file))
@@ -445,9 +445,9 @@ def _check_inspection(
 
 
 def _print_new_jobs(file: str, at: Until, which: JobFilter, restored_ms: int | None) -> None:
-    from cqueue.archive import erasures, moments  # noqa: PLC0415 - as above
-    from cqueue.archive.folder import Folder  # noqa: PLC0415
     from cqueue.cli.nodes import archive  # noqa: PLC0415
+    from cqueue.server.archive import erasures, moments  # noqa: PLC0415 - as above
+    from cqueue.server.archive.folder import Folder  # noqa: PLC0415
 
     source = archive.open_directory(file)
     if at == moments.Until():
@@ -462,7 +462,7 @@ def _print_new_jobs(file: str, at: Until, which: JobFilter, restored_ms: int | N
 
 
 def _summarise(file: str, after: tuple[str, ...], *, as_json: bool) -> None:
-    from cqueue.web.schemas.fields import time_text  # noqa: PLC0415 - as above
+    from cqueue.server.web.schemas.fields import time_text  # noqa: PLC0415 - as above
 
     image, state, machine = read_backup(file)
     for older in after:
@@ -491,7 +491,7 @@ def _summarise(file: str, after: tuple[str, ...], *, as_json: bool) -> None:
 
 def _check_follows(file: str, index: int, older: str) -> None:
     """Refuse a backup with a lower log index than an older backup, because a cluster's index only grows."""
-    from cqueue.raft import snapshots  # noqa: PLC0415 - as above
+    from cqueue.server.raft import snapshots  # noqa: PLC0415 - as above
 
     try:
         with Path(older).open("rb") as source:
@@ -512,9 +512,9 @@ def read_backup(file: str, spool: str | None = None) -> tuple[Image, memoryview,
 
     spool: the directory for the copy of a pipe, if it can be written. The /tmp of a container is often too small.
     """
-    from cqueue.core.snapshots import UnreadableSnapshot  # noqa: PLC0415 - as above
-    from cqueue.core.state_machine import StateMachine  # noqa: PLC0415
-    from cqueue.raft import snapshots  # noqa: PLC0415
+    from cqueue.server.core.snapshots import UnreadableSnapshot  # noqa: PLC0415 - as above
+    from cqueue.server.core.state_machine import StateMachine  # noqa: PLC0415
+    from cqueue.server.raft import snapshots  # noqa: PLC0415
 
     try:
         with ExitStack() as stack:

@@ -262,7 +262,7 @@ def rejoin(data_dir: str) -> None:
     into DIR/set-aside-N, and deletes nothing. Repair one member at a time, while the others have a leader.
     """
     _require_server()
-    from cqueue.raft.rejoin import request  # noqa: PLC0415 - part of the server, not needed for --help
+    from cqueue.server.raft.rejoin import request  # noqa: PLC0415 - part of the server, not needed for --help
 
     request(Path(data_dir))
     output.words(
@@ -279,7 +279,7 @@ def _require_server() -> None:
 
 def _in_directory(directory: Path, members: list[str], *, yes: bool) -> Members:
     _require_server()
-    from cqueue.raft import forced_bootstrap  # noqa: PLC0415 - part of the server, not needed for --help
+    from cqueue.server.raft import forced_bootstrap  # noqa: PLC0415 - part of the server, not needed for --help
 
     found = forced_bootstrap.inspect(directory)
     wanted = members or [found.node]

@@ -28,11 +28,11 @@ import click
 import msgspec
 
 from cqueue.errors import Unavailable, Unusable
-from cqueue.raft.clock import SystemClock
+from cqueue.server.raft.clock import SystemClock
 from cqueue.system.sockets import CAN_RESERVE_PORTS, socket_directory
 
 if TYPE_CHECKING:
-    from cqueue.node.config import Settings
+    from cqueue.server.node.config import Settings
 
 RAFT_PORTS_ABOVE: Final = 1000
 """Offset of the Raft ports from the HTTP ports."""
@@ -78,7 +78,7 @@ def run(port: int, addr: str, count: int, log_level: str, clock_options: str, *,
     Raises:
         Unusable: a port is in use.
     """
-    from cqueue.node import supervisor  # noqa: PLC0415 - `cqueue dev clock` does not need it
+    from cqueue.server.node import supervisor  # noqa: PLC0415 - `cqueue dev clock` does not need it
 
     settings = _settings(port, addr, count, log_level)
     nodes = [
@@ -91,7 +91,7 @@ def run(port: int, addr: str, count: int, log_level: str, clock_options: str, *,
 
 
 def _settings(port: int, addr: str, count: int, log_level: str) -> list[Settings]:
-    from cqueue.node.config import IN_MEMORY, load  # noqa: PLC0415 - as above
+    from cqueue.server.node.config import IN_MEMORY, load  # noqa: PLC0415 - as above
 
     raft_addrs = [f"127.0.0.1:{_raft_port(port + RAFT_PORTS_ABOVE + position)}" for position in range(count)]
     secret = os.urandom(32).hex()
@@ -301,7 +301,7 @@ class _Terminal:
 
 def _serve(settings: Settings, clock: _SharedClock, output: int) -> int:
     """Run one node, in a process of its own."""
-    from cqueue.node import supervisor  # noqa: PLC0415 - as above
+    from cqueue.server.node import supervisor  # noqa: PLC0415 - as above
 
     os.dup2(output, 1)
     os.dup2(output, 2)

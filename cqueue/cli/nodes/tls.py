@@ -76,7 +76,7 @@ def dev_ca(directory: Path, certificates: dict[str, list[str]], *, force: bool) 
     Each certificate is valid for servers and clients. ca.key can sign a certificate for any host, so trust ca.pem only
     in the programs you test, not in a browser or an operating system.
     """
-    from cqueue.node.certificates import Authority  # noqa: PLC0415 - only this command loads it
+    from cqueue.server.node.certificates import Authority  # noqa: PLC0415 - only this command loads it
 
     authority = Authority("cqueue development CA", days=DAYS)
     made = {_CA: authority.issued, **{name: authority.issue(hosts, days=DAYS) for name, hosts in certificates.items()}}

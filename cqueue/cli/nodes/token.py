@@ -14,8 +14,8 @@ import click
 
 from cqueue.cli import output
 from cqueue.cli.command import LOCAL, Command
-from cqueue.web.auth import api_tokens
-from cqueue.web.auth.principal import EVERYTHING, ROLES, Role
+from cqueue.server.web.auth import api_tokens
+from cqueue.server.web.auth.principal import EVERYTHING, ROLES, Role
 
 DAYS_MAX: Final = 3_650
 

@@ -11,11 +11,11 @@ from cqueue.client.job_fields import Status
 from cqueue.client.job_reader import read_page
 from cqueue.client.models import Job, Page, Schedule
 from cqueue.client.requests.queue_settings import QueueSettings
-from cqueue.core.types import queries
-from cqueue.core.types.id_ranges import TIMED_TOKENS
-from cqueue.web.schemas.job import page_json
-from cqueue.web.schemas.queues import settings_answer
-from cqueue.web.schemas.schedules import schedule_answer
+from cqueue.server.core.types import queries
+from cqueue.server.core.types.id_ranges import TIMED_TOKENS
+from cqueue.server.web.schemas.job import page_json
+from cqueue.server.web.schemas.queues import settings_answer
+from cqueue.server.web.schemas.schedules import schedule_answer
 
 
 class BackupJobs:

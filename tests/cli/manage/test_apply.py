@@ -8,7 +8,7 @@ import pytest
 
 from cqueue import testing
 from cqueue.cli.command import Exit
-from cqueue.node.config import Settings
+from cqueue.server.node.config import Settings
 from tests.cli.running import run
 
 SECRET, NEW_SECRET = "whsec_" + "B" * 32, "whsec_" + "C" * 32
@@ -45,7 +45,7 @@ job.tags = { team = "shop" }
 @pytest.fixture
 def q(monkeypatch):
     """A queue that may push to the host of `HOOKS`. No test gives such a queue a job, so nothing is sent."""
-    monkeypatch.setattr("cqueue.embedded_node.Settings", partial(Settings, push_hosts=("shop.example.org",)))
+    monkeypatch.setattr("cqueue.server.embedded_node.Settings", partial(Settings, push_hosts=("shop.example.org",)))
     with testing.queue() as local:
         yield local
 

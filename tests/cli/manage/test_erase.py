@@ -14,8 +14,8 @@ from cqueue.client.requests import erasure
 from cqueue.client.requests.request import Pause
 from cqueue.client.transport.retry import RetryPolicy
 from cqueue.client.transport.sends import NotSent
-from cqueue.core.types import constants
 from cqueue.logs import AUDIT
+from cqueue.server.core.types import constants
 from cqueue.testing import LocalQueue
 from tests.cli.running import Said, at
 

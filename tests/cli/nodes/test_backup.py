@@ -12,22 +12,22 @@ from threading import Thread
 
 import pytest
 
-from cqueue.core.snapshots import skip_given_numbers
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import log_entry
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.jobs import STATUSES
-from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
 from cqueue.errors import Unusable
-from cqueue.node.ipc import encode
-from cqueue.raft import snapshots
-from cqueue.raft.clock import SystemClock
-from cqueue.raft.file_log_store import FileStore
+from cqueue.server.core.snapshots import skip_given_numbers
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types.feature_level import LEVEL
+from cqueue.server.core.types.jobs import STATUSES
+from cqueue.server.core.types.operations import Dequeue, Enqueue, NewJob
+from cqueue.server.node.ipc import encode
+from cqueue.server.raft import snapshots
+from cqueue.server.raft.clock import SystemClock
+from cqueue.server.raft.file_log_store import FileStore
 from cqueue.testing import LocalQueue
 from tests.cli.nodes.running import is_refused, run
 from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
 from tests.harness.wording import without_numbers
-from tests.raft import images
+from tests.server.raft import images
 
 pytestmark = pytest.mark.usefixtures("subprocesses")
 

@@ -21,7 +21,7 @@ from tests.cli.nodes.running import is_refused, run
 from tests.harness.fixtures import StartNode
 from tests.harness.https import ANSWER_S, DevCa
 from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
-from tests.raft.authority import Authority
+from tests.server.raft.authority import Authority
 
 EXIT_REFUSED = 1
 

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from cqueue.cli import main
-from cqueue.web.auth import api_tokens
+from cqueue.server.web.auth import api_tokens
 
 ANN = ("token", "new", "--name", "ann", "--role", "viewer", "--queues", "mail-*")
 

@@ -15,7 +15,7 @@ import pytest
 
 from cqueue.cli.command import Exit
 from cqueue.cli.producers import enqueue_file
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 from cqueue.testing import LocalQueue
 from tests.cli.running import Said, run
 from tests.harness.fixtures import StartNode

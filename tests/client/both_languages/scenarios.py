@@ -24,7 +24,7 @@ from tests.client.both_languages.lossy import LossyServer, Request
 from tests.harness.processes import HOST, START_S, Node, Ports, environment
 from tests.harness.served import leader_of
 from tests.javascript.package import installed
-from tests.raft.authority import Authority
+from tests.server.raft.authority import Authority
 from tests.support import eventually
 
 FOLDER: Final = Path(__file__).parent

@@ -21,8 +21,8 @@ from tests.client.both_languages.scenarios import FOLDER, SCENARIOS, Driver, Sce
 from tests.docs.examples import DOCS
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import environment
+from tests.server.web.callers import Callers
 from tests.support import do_without
-from tests.web.callers import Callers
 
 SHARED: Final = {scenario["name"]: scenario for scenario in SCENARIOS}
 OWN: Final = yaml.safe_load((FOLDER / "go" / "scenarios.yaml").read_bytes())

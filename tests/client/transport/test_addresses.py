@@ -17,7 +17,7 @@ from cqueue.client.transport.credentials import Tls
 from cqueue.errors import OutcomeUnknown
 from cqueue.testing import LocalQueue
 from tests.harness.fixtures import StartNode
-from tests.raft.authority import Authority
+from tests.server.raft.authority import Authority
 
 NAME = "queue.test"
 HOST = "127.0.0.1"

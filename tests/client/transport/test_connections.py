@@ -16,8 +16,8 @@ from cqueue import AsyncClient, Client
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
 from tests.client.transport.listener import listening
 from tests.harness.fixtures import StartNode
-from tests.raft.authority import Authority
-from tests.web.callers import Callers
+from tests.server.raft.authority import Authority
+from tests.server.web.callers import Callers
 
 
 def blocking(address: str, **settings: Any) -> None:

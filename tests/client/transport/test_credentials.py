@@ -17,9 +17,9 @@ from cqueue.client.transport.sends import Lost, Response, Send, SendOutcome
 from cqueue.errors import OutcomeUnknown, Refused
 from tests.client.transport.listener import listening
 from tests.harness.fixtures import StartNode
-from tests.raft.authority import Authority
+from tests.server.raft.authority import Authority
+from tests.server.web.callers import Callers
 from tests.support import eventually
-from tests.web.callers import Callers
 from tests.worker.running import running
 
 ADDED = Response(201, {}, b'{"id": 1}')

@@ -30,7 +30,7 @@ from tests.client.traced import with_features
 from tests.client.transport.driven_policy import ADDED, BROKEN, GONE, NO_LEADER, Drive, problem
 from tests.harness.fixtures import StartCluster
 from tests.harness.patches import patch
-from tests.raft.authority import Authority
+from tests.server.raft.authority import Authority
 from tests.support import eventually
 
 __all__ = ["with_features"]

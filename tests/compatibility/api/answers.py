@@ -1,6 +1,6 @@
 """Checks responses against the OpenAPI document: status, headers, content type and body.
 
-The HTTP client of tests/web calls it for every response.
+The HTTP client of tests/server/web calls it for every response.
 """
 
 from __future__ import annotations

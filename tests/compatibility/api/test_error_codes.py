@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.web.http.problems import KINDS
+from cqueue.server.web.http.problems import KINDS
 
 ROOT: Final = Path(__file__).parents[3]
 CLIENTS: Final = [f"{name}/**/*.py" for name in ("celery", "cli", "client", "django", "relay", "tasks", "worker")]

@@ -12,8 +12,8 @@ import pytest
 
 from tests.compatibility.libraries.environments import SDKS
 from tests.harness.fixtures import StartNode
+from tests.server.web.clusters.clusters_file import clusters
 from tests.support import do_without
-from tests.web.clusters.clusters_file import clusters
 from tools.generators.openapi import COPY
 
 pytestmark = pytest.mark.probe

@@ -19,12 +19,12 @@ from cqueue.cli import main
 from cqueue.cli.producers.tables import Reading, Row, Table
 from cqueue.client.job_fields import Job, JobOptions, RunOptions
 from cqueue.client.job_reader import read_job, read_schedule
-from cqueue.core.types.operations import ChangeSchedule
-from cqueue.core.types.queries import GetJob
-from cqueue.web.schemas import enqueue, job, schedules
-from tests.core.driver import Driver
+from cqueue.server.core.types.operations import ChangeSchedule
+from cqueue.server.core.types.queries import GetJob
+from cqueue.server.web.schemas import enqueue, job, schedules
+from tests.server.core.driver import Driver
 
-STATIC: Final = Path(cqueue.__file__).parent / "web/ui/static"
+STATIC: Final = Path(cqueue.__file__).parent / "server/web/ui/static"
 SCHEMAS: Final = msgspec.json.schema_components([enqueue.EnqueueBody])[1]["EnqueueBody"]["properties"]
 TEXTS: Final = [
     name for name, schema in SCHEMAS.items() if schema.get("type") == "string" and name in Job.__struct_fields__

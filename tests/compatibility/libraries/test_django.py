@@ -13,8 +13,8 @@ from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.compatibility.libraries.project_copy import FINISHED_S, Project
 from tests.harness.fixtures import StartCluster, StartCommand, StartNode
 from tests.harness.processes import START_S, Cluster, Ports
+from tests.server.web.clusters.two_clusters import Two
 from tests.support import eventually
-from tests.web.clusters.two_clusters import Two
 
 pytestmark = pytest.mark.frameworks
 

@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
-from cqueue.core.types import operations as ops
-from tests.archive.conftest import archived, command  # noqa: F401 - a fixture
+from cqueue.server.core.types import operations as ops
 from tests.compatibility.libraries.environments import ROOT, python_of
-from tests.replica.simulated import ENQUEUE
+from tests.server.archive.conftest import archived, command  # noqa: F401 - a fixture
+from tests.server.replica.simulated import ENQUEUE
 
 pytestmark = pytest.mark.frameworks
 

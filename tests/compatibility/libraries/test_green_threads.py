@@ -11,7 +11,7 @@ import pytest
 from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import environment
-from tests.raft.authority import Authority
+from tests.server.raft.authority import Authority
 
 pytestmark = pytest.mark.frameworks
 

@@ -10,7 +10,7 @@ from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.docs.examples import pattern_of
 from tests.docs.sections import blocks_of, section_at, text_of
 from tests.harness.processes import CQUEUE, START_S, environment
-from tests.web.callers import Callers
+from tests.server.web.callers import Callers
 
 pytestmark = [pytest.mark.frameworks, pytest.mark.gate("nodes")]
 

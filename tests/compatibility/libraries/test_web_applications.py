@@ -14,8 +14,8 @@ from tests.compatibility.libraries.project_copy import Project
 from tests.docs.sections import blocks_of, follow, text_of
 from tests.harness.processes import CQUEUE, START_S, environment
 from tests.relay.databases import File, Server
+from tests.server.web.callers import Callers
 from tests.support import eventually
-from tests.web.callers import Callers
 
 pytestmark = [pytest.mark.frameworks, pytest.mark.gate("nodes")]
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 from unittest.mock import patch
 
@@ -15,14 +16,15 @@ from msgspec import Raw
 from msgspec.msgpack import decode, encode
 
 SNAPSHOT_EVERY = 50
+CORE = "cqueue.server.core" if find_spec("cqueue.server") else "cqueue.core"
 
 
 def first_of(*names: str) -> Any:
     """A module of the core that has had several names, the oldest name first."""
     for name in names[:-1]:
         with suppress(ModuleNotFoundError):
-            return import_module(f"cqueue.core.{name}")
-    return import_module(f"cqueue.core.{names[-1]}")
+            return import_module(f"{CORE}.{name}")
+    return import_module(f"{CORE}.{names[-1]}")
 
 
 def apply(lowered: dict[str, int], entries: list[bytes]) -> dict[str, Any]:

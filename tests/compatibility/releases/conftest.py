@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN
+from cqueue.server.core.types.feature_level import LEVEL, LEVEL_MIN
 from tools.releases import ROOT, NoHistory, export, previous, variables_of
 
 EXPORTS: Final = ROOT / ".sdks" / "releases"

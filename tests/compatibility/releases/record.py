@@ -9,9 +9,9 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.server.core.types.feature_level import LEVEL, LEVEL_FIRST
 from tests.compatibility.releases.recordings import file_of, record
-from tests.core.random_logs import random_log
+from tests.server.core.random_logs import random_log
 from tools.releases import export, previous, variables_of
 
 ENTRIES: Final = 200

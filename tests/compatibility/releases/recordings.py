@@ -18,12 +18,12 @@ from msgspec import Struct
 from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
-from cqueue.core.snapshots import Snapshot
-from cqueue.core.state.statistics import StatisticsRecord
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import constants
-from cqueue.core.types.jobs import Job
-from tests.core.random_logs import Log
+from cqueue.server.core.snapshots import Snapshot
+from cqueue.server.core.state.statistics import StatisticsRecord
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.jobs import Job
+from tests.server.core.random_logs import Log
 from tools.simulation.mutations import replaced
 
 CHANGED_AFTER: Final = {

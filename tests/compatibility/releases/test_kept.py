@@ -10,17 +10,17 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
-from cqueue.core.types.queries import GetHistory, GetJob, GetQueue
-from cqueue.raft.clock import SystemClock
-from cqueue.raft.file_log_store import ANY_NODE, FileStore
-from cqueue.raft.pysyncobj_base import REGULAR
-from cqueue.replica import backups
-from cqueue.web.schemas import job, queues
+from cqueue.server.core.state_machine import StateMachine
+from cqueue.server.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.server.core.types.queries import GetHistory, GetJob, GetQueue
+from cqueue.server.raft.clock import SystemClock
+from cqueue.server.raft.file_log_store import ANY_NODE, FileStore
+from cqueue.server.raft.pysyncobj_base import REGULAR
+from cqueue.server.replica import backups
+from cqueue.server.web.schemas import job, queues
 from tests.compatibility.releases.write import KEPT
 from tests.harness.fixtures import StartNode
-from tests.raft import images
+from tests.server.raft import images
 from tools.simulation import invariants
 
 each_level = pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL))

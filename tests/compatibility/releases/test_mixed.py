@@ -12,16 +12,16 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN
-from cqueue.core.types.id_ranges import TIMED_TOKENS
+from cqueue.server.core.types.feature_level import LEVEL, LEVEL_MIN
+from cqueue.server.core.types.id_ranges import TIMED_TOKENS
 from tests.cli.running import run
 from tests.compatibility.releases.upgrades import install, restart
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import Load
 from tests.harness.processes import CQUEUE, HOST, Cluster, Command, Node, Ports
 from tests.harness.wording import without_numbers
+from tests.server.web.clusters.clusters_file import clusters
 from tests.support import eventually
-from tests.web.clusters.clusters_file import clusters
 
 WITHIN_S: Final = 60
 DATA: Final = 4

@@ -11,14 +11,14 @@ import pytest
 from msgspec import Struct
 from msgspec.msgpack import decode, encode
 
-import cqueue.core
-from cqueue.core.types import log_entry
-from cqueue.core.types.feature_level import ADDITIONS, LEVEL, LEVEL_FIRST, fingerprint, level_of
-from cqueue.core.types.operations import ClientOperation, Idempotent, Operation
-from cqueue.core.types.results import Enqueued, Refusal
-from cqueue.core.types.rules import SINCE, Rules
+import cqueue.server.core
+from cqueue.server.core.types import log_entry
+from cqueue.server.core.types.feature_level import ADDITIONS, LEVEL, LEVEL_FIRST, fingerprint, level_of
+from cqueue.server.core.types.operations import ClientOperation, Idempotent, Operation
+from cqueue.server.core.types.results import Enqueued, Refusal
+from cqueue.server.core.types.rules import SINCE, Rules
 from tests.compatibility.releases.recordings import differences, recorded_by, recorded_fields, replay
-from tests.core.swarm.requests import fields_after
+from tests.server.core.swarm.requests import fields_after
 
 RELEASES: Final = range(LEVEL_FIRST, LEVEL)
 TOO_RARE: Final = (
@@ -51,7 +51,7 @@ TOO_RARE: Final = (
     "transient_jobs_are_no_work",
     "unchanged_key_limits_stay",
 )
-"""The rules that make no difference in any recorded log. Examples in tests/core pin them."""
+"""The rules that make no difference in any recorded log. Examples in tests/server/core pin them."""
 
 
 @pytest.mark.parametrize("restores", [False, True])
@@ -72,7 +72,7 @@ def test_a_flipped_rule_fails_a_replay(rule, monkeypatch):
 
 def test_only_the_two_tables_compare_levels_in_the_core():
     comparison = re.compile(r"[<>=!]= V\d|[<>] V\d|\blevel [<>]|[<>]=? [\w.]*\blevel\b")
-    files = Path(cqueue.core.__file__).parent.rglob("*.py")
+    files = Path(cqueue.server.core.__file__).parent.rglob("*.py")
     assert {file.stem for file in files if comparison.search(file.read_text("utf-8"))} == {"feature_level", "rules"}
 
 

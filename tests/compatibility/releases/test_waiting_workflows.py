@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from cqueue import Client
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.server.core.types.feature_level import LEVEL
 from tests.compatibility.releases.upgrades import restart
 from tests.support import eventually
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 import pytest
 
 from cqueue import Client, Job
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.server.core.types.feature_level import LEVEL
 from tests.cluster.machines import commands_of
 from tests.deploy.containers.compose import Project
 from tests.deploy.containers.conftest import BringUp, Build

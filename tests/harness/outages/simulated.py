@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from cqueue.node import ipc
+from cqueue.server.node import ipc
 from tools.simulation.cluster import Cluster, Setup
 from tools.simulation.runner import BOUNDS, judge
 from tools.simulation.virtual_time import World

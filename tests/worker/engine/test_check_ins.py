@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from cqueue.client.job_fields import TYPE_DEFAULT
-from cqueue.core.types.operations import Dequeue
+from cqueue.server.core.types.operations import Dequeue
 from cqueue.worker.engine import check_ins, health
 from cqueue.worker.engine.health import FAILING_S, FORGET_S, LATELY_S, MIXED_STREAK, SUSPECT_STREAK, Health
 from cqueue.worker.link import made_up_job

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from cqueue.core.types import id_ranges
+from cqueue.server.core.types import id_ranges
 from cqueue.worker.engine import cluster_outages
 from tests.worker.timeline import DONE, play
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from cqueue.core.types.operations import Dequeue, Outage
+from cqueue.server.core.types.operations import Dequeue, Outage
 from cqueue.worker.engine import engine, lifespans
 from cqueue.worker.outcomes import GivenBack
 from cqueue.worker.processes.held_jobs import STOPPING

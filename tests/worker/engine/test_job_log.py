@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cqueue import Context, Worker
 from cqueue.client.models import Job
-from cqueue.core.types import constants as limits
+from cqueue.server.core.types import constants as limits
 from cqueue.testing import LocalQueue
 from cqueue.worker import unsent_reports as constants
 from cqueue.worker.engine.courier import REPORT_BYTES_MAX

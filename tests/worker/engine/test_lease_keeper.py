@@ -12,7 +12,7 @@ import pytest
 
 from cqueue import logs
 from cqueue.client.models import Job
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 from cqueue.testing import LocalQueue
 from cqueue.worker import failures
 from cqueue.worker.engine import lease_keeper

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 
 from cqueue import Client, Worker
-from cqueue.web.http.problems import KINDS
+from cqueue.server.web.http.problems import KINDS
 from cqueue.worker.engine.refusals import BEYOND_MAX_DEPTH, REFUSALS, REMEDIES
 from cqueue.worker.steps.stored_steps import UNSENT_REPORT
 from tests.docs.examples import DOCS
-from tests.web.callers import Callers
+from tests.server.web.callers import Callers
 from tests.worker.languages import command_of, in_both_languages
 from tests.worker.running import eventually
 from tools.pages import section_at

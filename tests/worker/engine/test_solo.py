@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from cqueue.client.job_reader import read_job
-from cqueue.core.types.operations import Dequeue
-from cqueue.web.schemas.job import job_json
+from cqueue.server.core.types.operations import Dequeue
+from cqueue.server.web.schemas.job import job_json
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.lease_keeper import BLOCKED, CRASHED, ENDED
 from cqueue.worker.engine.solo import WAIT_S_MAX, is_suspect, next_suspect

@@ -6,7 +6,7 @@ from asyncio import sleep, wrap_future
 
 import pytest
 
-from cqueue.core.types.operations import Dequeue
+from cqueue.server.core.types.operations import Dequeue
 from cqueue.worker import unsent_output
 from cqueue.worker.context import run_of
 from cqueue.worker.engine.batches import BatchContext

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from cqueue.core.types.jobs import CONCLUDED, DEAD
+from cqueue.server.core.types.jobs import CONCLUDED, DEAD
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.plan import Batching, Entry
 from tests.worker.fleet.world import Member

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import NamedTuple
 from unittest.mock import patch
 
-from cqueue.core.types.operations import SetQueue
+from cqueue.server.core.types.operations import SetQueue
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.plan import Batching, Entry
 from tests.worker.fleet.scenarios import simulate

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 from tests.worker.fleet.crashes import one_poison_job, two_lost_machines
 from tests.worker.fleet.scenarios import simulate
 

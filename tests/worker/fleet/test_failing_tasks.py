@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from cqueue.core.types.operations import SetQueue
-from cqueue.core.types.queries import Explain, ScopedQuery
-from cqueue.node import ipc
-from cqueue.web.schemas.job import decode_explanation
+from cqueue.server.core.types.operations import SetQueue
+from cqueue.server.core.types.queries import Explain, ScopedQuery
+from cqueue.server.node import ipc
+from cqueue.server.web.schemas.job import decode_explanation
 from cqueue.worker.engine.slow_failures import PAUSE_S
 from cqueue.worker.outcomes import Retry
 from tests.worker.fleet.scenarios import simulate, started

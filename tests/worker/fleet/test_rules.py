@@ -10,11 +10,11 @@ import pytest
 
 from cqueue import Dead, Retry
 from cqueue.client.transport.sends import Lost
-from cqueue.core.types.jobs import CONCLUDED, DEAD
-from cqueue.core.types.operations import Dequeue
-from cqueue.node import ipc
-from cqueue.replica import dispatcher, roster
-from cqueue.web.schemas import dequeue
+from cqueue.server.core.types.jobs import CONCLUDED, DEAD
+from cqueue.server.core.types.operations import Dequeue
+from cqueue.server.node import ipc
+from cqueue.server.replica import dispatcher, roster
+from cqueue.server.web.schemas import dequeue
 from cqueue.worker.engine import check_ins, health
 from tests.worker.fleet import scenarios
 from tests.worker.fleet.scenarios import simulate, started

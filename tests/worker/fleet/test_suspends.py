@@ -11,7 +11,7 @@ from math import inf
 
 import pytest
 
-from cqueue.raft.clock import SLEW
+from cqueue.server.raft.clock import SLEW
 from tests.worker.fleet.scenarios import simulate
 
 DAYS_S = 3 * 86_400

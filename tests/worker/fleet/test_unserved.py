@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from cqueue.core.types.operations import Dequeue, SetQueue
-from cqueue.core.types.queries import Explain
-from cqueue.node import ipc
-from cqueue.web.schemas.job import decode_explanation
+from cqueue.server.core.types.operations import Dequeue, SetQueue
+from cqueue.server.core.types.queries import Explain
+from cqueue.server.node import ipc
+from cqueue.server.web.schemas.job import decode_explanation
 from tests.worker.fleet.scenarios import simulate, started
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle import given_up, rewinds
+from cqueue.server.core.lifecycle import given_up, rewinds
 from tests.worker.generated_handlers.repairs import PROGRAMS, faults_of
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600 + 2 * PROGRAMS)]

@@ -21,7 +21,7 @@ import pytest
 from cqueue import Cancelled, Context, Suspended, Unavailable
 from cqueue.client.models import Job
 from cqueue.client.requests.request import Request
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 from cqueue.testing import LocalQueue
 from cqueue.worker.context import run_of
 from cqueue.worker.engine import courier

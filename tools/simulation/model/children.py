@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_7, V1_4
-from cqueue.core.types.results import Tally
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_7, V1_4
+from cqueue.server.core.types.results import Tally
 from tools.simulation.model.jobs import REDRIVABLE, Record, has_step_errors, needs_place
 from tools.simulation.model.records import Records
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cqueue.core.types.feature_level import V0_8
+from cqueue.server.core.types.feature_level import V0_8
 from tools.simulation.model import children
 from tools.simulation.model.jobs import FINISHED, REDRIVABLE, Record, cleanup_of
 from tools.simulation.model.records import Records

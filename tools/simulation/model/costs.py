@@ -6,7 +6,7 @@ from fractions import Fraction
 from math import ceil
 from typing import NamedTuple
 
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 
 
 class Balance(NamedTuple):

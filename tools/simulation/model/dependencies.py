@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_4
 from tools.simulation.model import children, cleanups
 from tools.simulation.model.jobs import UNFINISHED, Record, cleanup_of, needs_place
 from tools.simulation.model.state import State

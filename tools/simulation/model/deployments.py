@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_9
-from cqueue.core.types.jobs import BACKOFF_DEFAULT, Backoff, Cleanup, Options, Parking, delay_ms
-from cqueue.core.types.operations import Held
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_9
+from cqueue.server.core.types.jobs import BACKOFF_DEFAULT, Backoff, Cleanup, Options, Parking, delay_ms
+from cqueue.server.core.types.operations import Held
 from tools.simulation.model import jobs, room
 from tools.simulation.model.jobs import Record
 from tools.simulation.model.state import State

@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 from functools import partial
 
-from cqueue.core.handlers.dequeue import shares
-from cqueue.core.structures.waiting_lines import LimitId, Selector
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_8, V1_4
-from cqueue.core.types.operations import Dequeue, Reach
+from cqueue.server.core.handlers.dequeue import shares
+from cqueue.server.core.structures.waiting_lines import LimitId, Selector
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_6, V0_8, V1_4
+from cqueue.server.core.types.operations import Dequeue, Reach
 from tools.simulation.model import given_up, margin, output, own_values, rate_limits, retries, steps, turns
 from tools.simulation.model import state as fairness
 from tools.simulation.model.jobs import (

@@ -7,9 +7,9 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from cqueue.core.types.feature_level import V2_0
-from cqueue.core.types.jobs import Options
-from cqueue.core.types.operations import NewJob
+from cqueue.server.core.types.feature_level import V2_0
+from cqueue.server.core.types.jobs import Options
+from cqueue.server.core.types.operations import NewJob
 from tools.simulation.model.jobs import NO_OPTIONS, WAITING, Record, has_steps
 from tools.simulation.model.state import State
 

@@ -6,12 +6,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.eviction import MARGIN, NEW_WORK, OF_TRANSIENT, Share
-from cqueue.core.memory.job_memory import CHILD_BYTES
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V3_0
-from cqueue.core.types.jobs import NEVER, Cleanup, Options, Origin, Parents, Status
-from cqueue.core.types.operations import Changes, Enqueue, NewJob, Reach, Redrive, Update
+from cqueue.server.core.lifecycle.eviction import MARGIN, NEW_WORK, OF_TRANSIENT, Share
+from cqueue.server.core.memory.job_memory import CHILD_BYTES
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V3_0
+from cqueue.server.core.types.jobs import NEVER, Cleanup, Options, Origin, Parents, Status
+from cqueue.server.core.types.operations import Changes, Enqueue, NewJob, Reach, Redrive, Update
 from tools.simulation.model import children, cleanups, edits, given_up, own_values, retries, room, steps
 from tools.simulation.model.dependencies import go_on, update_child
 from tools.simulation.model.jobs import (

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V1_0
-from cqueue.core.types.jobs import FINISHED
-from cqueue.core.types.operations import Erase, Reach
-from cqueue.core.types.tag_hashes import TagHashes, hash_of
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V1_0
+from cqueue.server.core.types.jobs import FINISHED
+from cqueue.server.core.types.operations import Erase, Reach
+from cqueue.server.core.types.tag_hashes import TagHashes, hash_of
 from tools.simulation.model import children, rate_limits
 from tools.simulation.model.jobs import Record, cleanup_of, limit_key
 from tools.simulation.model.settle import remove

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core.types.feature_level import V0_9
-from cqueue.core.types.operations import Redrive, Update
+from cqueue.server.core.types.feature_level import V0_9
+from cqueue.server.core.types.operations import Redrive, Update
 from tools.simulation.model import children
 from tools.simulation.model.jobs import REDRIVABLE, Record, cleanup_of, show_job
 from tools.simulation.model.records import Records

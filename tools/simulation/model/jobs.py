@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core.memory import job_memory
-from cqueue.core.memory.accounts import CHANGE_BYTES
-from cqueue.core.structures import id_sets
-from cqueue.core.types import constants
-from cqueue.core.types.jobs import FAILURES, NO_CLEANUP, Attribute, Cleanup, GroupKeys, LogLine, Options, Unique
-from cqueue.core.types.operations import NewJob, Reach
+from cqueue.server.core.memory import job_memory
+from cqueue.server.core.memory.accounts import CHANGE_BYTES
+from cqueue.server.core.structures import id_sets
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.jobs import FAILURES, NO_CLEANUP, Attribute, Cleanup, GroupKeys, LogLine, Options, Unique
+from cqueue.server.core.types.operations import NewJob, Reach
 
 Record = dict[str, Any]
 """A job, a queue, a schedule or a response."""

@@ -8,13 +8,24 @@ from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
-from cqueue.core.handlers import receipts
-from cqueue.core.handlers.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
-from cqueue.core.types import constants, log_entry
-from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_4, V1_5, without_ignorable
-from cqueue.core.types.jobs import NEVER, Cleanup, GroupKeys, Options, Parents
-from cqueue.core.types.operations import (
+from cqueue.server.core.handlers import receipts
+from cqueue.server.core.handlers.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
+from cqueue.server.core.types import constants, log_entry
+from cqueue.server.core.types import operations as ops
+from cqueue.server.core.types.feature_level import (
+    V0_3,
+    V0_4,
+    V0_5,
+    V0_6,
+    V0_7,
+    V0_8,
+    V0_9,
+    V1_4,
+    V1_5,
+    without_ignorable,
+)
+from cqueue.server.core.types.jobs import NEVER, Cleanup, GroupKeys, Options, Parents
+from cqueue.server.core.types.operations import (
     Dequeue,
     DropLimit,
     DropQueue,
@@ -32,7 +43,7 @@ from cqueue.core.types.operations import (
     SetLimit,
     SetQueue,
 )
-from cqueue.core.types.settings import LimitSettings
+from cqueue.server.core.types.settings import LimitSettings
 from tools.simulation.model import erasure, given_up, margin, queue_settings, rate_limits, room, settle, timers, turns
 from tools.simulation.model.children import has_passed_failures
 from tools.simulation.model.dependencies import follow_up, go_on

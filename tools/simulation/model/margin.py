@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.eviction import Share
-from cqueue.core.lifecycle.margin import (
+from cqueue.server.core.lifecycle.eviction import Share
+from cqueue.server.core.lifecycle.margin import (
     ADMITTED_PERCENT,
     NEWCOMER_RANK,
     NO_CAPACITY,
@@ -16,11 +16,11 @@ from cqueue.core.lifecycle.margin import (
     SAME_KEY_RANK,
     WAKING_SLACK,
 )
-from cqueue.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES, STEP_BYTES
-from cqueue.core.state.margin import Size
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V1_4, V1_5, V1_6
-from cqueue.core.types.operations import Dequeue, Spawning
+from cqueue.server.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES, STEP_BYTES
+from cqueue.server.core.state.margin import Size
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V1_4, V1_5, V1_6
+from cqueue.server.core.types.operations import Dequeue, Spawning
 from tools.simulation.model.jobs import UNFINISHED, Record, cleanup_of, fairness_key, needed_bytes
 from tools.simulation.model.state import State, place
 

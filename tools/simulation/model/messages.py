@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from cqueue.core.handlers.idempotency import KEY_BYTES
-from cqueue.core.types.operations import AnswerStep, Reach, SendMessage
+from cqueue.server.core.handlers.idempotency import KEY_BYTES
+from cqueue.server.core.types.operations import AnswerStep, Reach, SendMessage
 from tools.simulation.model import edits
 from tools.simulation.model.jobs import FINISHED, Record, is_within
 from tools.simulation.model.own_values import show_now

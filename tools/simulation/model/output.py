@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import groupby
 
-from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
+from cqueue.server.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from tools.simulation.model.jobs import FINISHED, Record
 
 Chunks = list[tuple[str, bytes]]

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4, V0_5, V0_6
-from cqueue.core.types.jobs import NEVER
-from cqueue.core.types.operations import Changes
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_4, V0_5, V0_6
+from cqueue.server.core.types.jobs import NEVER
+from cqueue.server.core.types.operations import Changes
 from tools.simulation.model import given_up
 from tools.simulation.model.jobs import FINISHED, WAITING, Record
 from tools.simulation.model.records import Records

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cqueue.core.lifecycle.eviction import MARGIN
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_8, V1_4
-from cqueue.core.types.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
-from cqueue.core.types.settings import KEY_LIMITS, PushNote
+from cqueue.server.core.lifecycle.eviction import MARGIN
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_8, V1_4
+from cqueue.server.core.types.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
+from cqueue.server.core.types.settings import KEY_LIMITS, PushNote
 from tools.simulation.model import costs, jobs, own_values, rate_limits, room
 from tools.simulation.model.enqueue import are_too_many
 from tools.simulation.model.jobs import FINISHED, UNFINISHED, Record, fairness_key, limit_key

@@ -7,11 +7,11 @@ from math import ceil
 
 from msgspec.structs import asdict, replace
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_7, V0_8
-from cqueue.core.types.operations import DropLimit, KeyChange, Reach, ResumeLimit, SetLimit
-from cqueue.core.types.queries import GetLimit
-from cqueue.core.types.settings import KEY_LIMITS, NO_OVERRIDE, KeyOverride, LimitSettings
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_7, V0_8
+from cqueue.server.core.types.operations import DropLimit, KeyChange, Reach, ResumeLimit, SetLimit
+from cqueue.server.core.types.queries import GetLimit
+from cqueue.server.core.types.settings import KEY_LIMITS, NO_OVERRIDE, KeyOverride, LimitSettings
 from tools.simulation.model import costs
 from tools.simulation.model.costs import Balance, Rate
 from tools.simulation.model.jobs import Record, limit_key, shared_limit

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import asdict
 
-from cqueue.core.structures.waiting_lines import LimitId, Selector
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_4, V0_5
-from cqueue.core.types.settings import QueueSettings
-from cqueue.core.types.tag_hashes import TagHashes
+from cqueue.server.core.structures.waiting_lines import LimitId, Selector
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import LEVEL_FIRST, V0_4, V0_5
+from cqueue.server.core.types.settings import QueueSettings
+from cqueue.server.core.types.tag_hashes import TagHashes
 from tools.simulation.model.costs import Balance
 from tools.simulation.model.jobs import (
     Record,

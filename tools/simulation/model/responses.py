@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
-from cqueue.core.types import constants, queries, results
-from cqueue.core.types.jobs import Details, GroupKeys, Job
-from cqueue.core.types.operations import Reach
-from cqueue.core.types.queries import (
+from cqueue.server.core.types import constants, queries, results
+from cqueue.server.core.types.jobs import Details, GroupKeys, Job
+from cqueue.server.core.types.operations import Reach
+from cqueue.server.core.types.queries import (
     GetJob,
     GetQueue,
     GetStats,
@@ -25,7 +25,7 @@ from cqueue.core.types.queries import (
     Query,
     ScopedQuery,
 )
-from cqueue.core.types.results import Done, LimitState, QueueState, Result, Settled
+from cqueue.server.core.types.results import Done, LimitState, QueueState, Result, Settled
 from cqueue.text.error_lines import failure_id
 from tools.simulation.model import children, margin, output, own_values, rate_limits, runnable, steps, turns
 from tools.simulation.model.dependencies import siblings_in_flight

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V1_1, V1_6
-from cqueue.core.types.jobs import BACKOFF_DEFAULT, Backoff, delay_ms
-from cqueue.core.types.operations import AnswerStep, Dequeue
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V1_1, V1_6
+from cqueue.server.core.types.jobs import BACKOFF_DEFAULT, Backoff, delay_ms
+from cqueue.server.core.types.operations import AnswerStep, Dequeue
 from tools.simulation.model.children import groups_of
 from tools.simulation.model.jobs import Record, counted_attempts, is_backing_off
 from tools.simulation.model.state import State

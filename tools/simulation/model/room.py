@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable
 from functools import partial
 
-from cqueue.core.lifecycle.eviction import FULL, MARGIN, NEW_WORK, PARENTS, Share
-from cqueue.core.lifecycle.finished_lists import STOPPED
-from cqueue.core.memory.accounts import RETENTION_LISTS
-from cqueue.core.memory.job_memory import CHILD_BYTES, RESERVED_FOR_NEW_BYTES
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_7, V0_8, V1_4, V1_5
-from cqueue.core.types.operations import DropQuota, NewJob, Reach, SetQuota
+from cqueue.server.core.lifecycle.eviction import FULL, MARGIN, NEW_WORK, PARENTS, Share
+from cqueue.server.core.lifecycle.finished_lists import STOPPED
+from cqueue.server.core.memory.accounts import RETENTION_LISTS
+from cqueue.server.core.memory.job_memory import CHILD_BYTES, RESERVED_FOR_NEW_BYTES
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_3, V0_7, V0_8, V1_4, V1_5
+from cqueue.server.core.types.operations import DropQuota, NewJob, Reach, SetQuota
 from tools.simulation.model.jobs import UNFINISHED, Record, is_within, needed_bytes, own_bytes, reserved_for_new
 from tools.simulation.model.state import State
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from fractions import Fraction
 
-from cqueue.core.structures.demand import INTERVAL_MS
-from cqueue.core.types import constants
+from cqueue.server.core.structures.demand import INTERVAL_MS
+from cqueue.server.core.types import constants
 from tools.simulation.model import costs, rate_limits
 from tools.simulation.model.costs import Balance
 from tools.simulation.model.jobs import Record, limit_key, shared_limit

@@ -9,13 +9,27 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.eviction import FULL, MARGIN
-from cqueue.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
-from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3, V1_4, V1_6, V2_0, V3_0
-from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
-from cqueue.core.types.operations import (
+from cqueue.server.core.lifecycle.eviction import FULL, MARGIN
+from cqueue.server.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
+from cqueue.server.core.state.output import OUTPUT_BYTES, RUN_BYTES
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import (
+    V0_3,
+    V0_4,
+    V0_5,
+    V0_6,
+    V0_7,
+    V0_8,
+    V0_9,
+    V1_1,
+    V1_3,
+    V1_4,
+    V1_6,
+    V2_0,
+    V3_0,
+)
+from cqueue.server.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
+from cqueue.server.core.types.operations import (
     AnswerStep,
     Cancel,
     Changes,

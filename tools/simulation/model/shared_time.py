@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cqueue.core.types import constants
+from cqueue.server.core.types import constants
 from tools.simulation.model import rate_limits, turns
 from tools.simulation.model.jobs import Record, fairness_key
 from tools.simulation.model.state import TICKS_PER_MS, State

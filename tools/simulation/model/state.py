@@ -8,12 +8,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.eviction import MARGIN, NEW_WORK, Share
-from cqueue.core.memory.accounts import CHANGE_BYTES
-from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3, V1_4, V1_5, V3_0
-from cqueue.core.types.settings import QueueSettings
+from cqueue.server.core.lifecycle.eviction import MARGIN, NEW_WORK, Share
+from cqueue.server.core.memory.accounts import CHANGE_BYTES
+from cqueue.server.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3, V1_4, V1_5, V3_0
+from cqueue.server.core.types.settings import QueueSettings
 from tools.simulation.model import children, cleanups, jobs, output, own_values, steps
 from tools.simulation.model.jobs import (
     FINISHED,

@@ -8,10 +8,10 @@ from collections.abc import Container
 
 from msgspec.structs import replace
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, V0_9, V1_4, V1_5, V3_0
-from cqueue.core.types.jobs import Step, Wait
-from cqueue.core.types.operations import Update
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_6, V0_7, V0_8, V0_9, V1_4, V1_5, V3_0
+from cqueue.server.core.types.jobs import Step, Wait
+from cqueue.server.core.types.operations import Update
 from tools.simulation.model.jobs import Record
 
 

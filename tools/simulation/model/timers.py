@@ -6,9 +6,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_7, V3_0
-from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, ResumeAll, SetSchedule
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V0_3, V0_4, V0_5, V0_7, V3_0
+from cqueue.server.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, ResumeAll, SetSchedule
 from tools.simulation.model import children, costs, output, own_values, rate_limits, retries, turns
 from tools.simulation.model.dependencies import follow_up
 from tools.simulation.model.enqueue import enqueue

@@ -6,8 +6,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from cqueue.core.types.jobs import Options
-from cqueue.core.types.operations import NewJob, Scoped
+from cqueue.server.core.types.jobs import Options
+from cqueue.server.core.types.operations import NewJob, Scoped
 
 
 def without_trace(part: Any) -> Any:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from math import inf
 
-from cqueue.core.structures.waiting_lines import LimitId, Selector
-from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V1_4
+from cqueue.server.core.structures.waiting_lines import LimitId, Selector
+from cqueue.server.core.types import constants
+from cqueue.server.core.types.feature_level import V1_4
 from tools.simulation.model import costs, rate_limits
 from tools.simulation.model.jobs import Record, limit_key, shared_limit
 from tools.simulation.model.state import State

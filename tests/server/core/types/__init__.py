@@ -1,0 +1,1 @@
+"""Tests of `cqueue.server.core.types`."""
