@@ -23,10 +23,12 @@ def version() -> str:
 
 
 class Modules(BuildHookInterface):
-    """Adds the files that `only-include` in pyproject.toml names."""
+    """Adds the files of the package, except those that `exclude` in pyproject.toml names."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """See `BuildHookInterface`. An editable installation uses the repository itself."""
         if version != "editable" and SOURCES != HERE:
-            names = self.build_config.build_config["only-include"]
+            left_out = {"/cqueue/__pycache__", *self.build_config.build_config["exclude"]}
+            names = [f"cqueue/{each.name}" for each in (SOURCES / "cqueue").iterdir()]
+            names = [name for name in names if f"/{name}" not in left_out]
             build_data["force_include"].update({str(SOURCES / name): name for name in names})

@@ -27,10 +27,10 @@ HOOKS: Final = re.compile(
 @pytest.fixture(scope="module")
 def sources():
     """{path: text} of the modules that run in the processes of users, without the patches."""
-    client = tomllib.loads((ROOT / "packages/client/pyproject.toml").read_text())["tool"]["hatch"]["build"]
-    others = ["cqueue/server/embedded_node.py", "cqueue/pytest_plugin.py", "packages/client/_cqueue_kombu.py"]
-    roots = [ROOT / name for name in client["only-include"] + others]
-    paths = [path for root in roots if root != PATCHES for path in (root, *root.rglob("*.py"))]
+    package = ROOT / "cqueue"
+    roots = [path for path in package.iterdir() if path not in {PATCHES, package / "server"}]
+    roots += [package / "server/embedded_node.py", ROOT / "packages/client/_cqueue_kombu.py"]
+    paths = [path for root in roots for path in (root, *root.rglob("*.py"))]
     return {path: path.read_text() for path in paths if path.suffix == ".py"}
 
 
