@@ -26,7 +26,7 @@ def test_a_handler_waits_for_its_rejected_step_although_another_job_needs_the_sl
         refusals.append(Failure("queue_full", "no memory", 5))
         return refusals[-1]
 
-    monkeypatch.setattr(HostChecks, "why_no_room", refuse_nine_times)
+    monkeypatch.setattr(HostChecks, "why_no_capacity", refuse_nine_times)
     q.enqueue_many([{"type": "order", "payload": None, "max_attempts": 1}, {"type": "mail", "payload": None}])
     shown = run(f"""
         const effects = [];

@@ -57,7 +57,7 @@ _COPIED_BYTES: Final = 1024 * 1024
 
 EXIT_DATA: Final = 4
 """Exit code when the data directory cannot be used."""
-ROOM_BYTES_MIN: Final = 1 << 20
+FREE_BYTES_MIN: Final = 1 << 20
 """With less free space than this, a failure to open or write a file is attributed to a full disk."""
 _TRIED_BYTES: Final = 64 * 1024
 _PRIMARY: Final = 0xFF
@@ -377,7 +377,7 @@ def cause_of(directory: Path, error: BaseException) -> str | None:
 def _try(directory: Path) -> OSError | None:
     """Open every file in the directory and write a temporary one; returns the first error."""
     try:
-        if shutil.disk_usage(directory).free < ROOM_BYTES_MIN:
+        if shutil.disk_usage(directory).free < FREE_BYTES_MIN:
             return OSError(errno.ENOSPC, "")
         sizes = [0]
         for path in directory.rglob("*"):
@@ -407,7 +407,7 @@ def _cause(directory: Path, error: OSError) -> str:
 
 def _has_no_inodes(directory: Path) -> bool:
     system = os.statvfs(directory)
-    return system.f_files > 0 and system.f_favail == 0 and system.f_bavail * system.f_frsize >= ROOM_BYTES_MIN
+    return system.f_files > 0 and system.f_favail == 0 and system.f_bavail * system.f_frsize >= FREE_BYTES_MIN
 
 
 def _whose(path: Path) -> str:

@@ -146,7 +146,7 @@ class FileStore(Store):
         if earlier is not None:
             # Left by an interrupted conversion, or older than a journal copied back.
             shutil.rmtree(self._directory, ignore_errors=True)
-            sqlite_journal.check_room(directory, earlier)
+            sqlite_journal.check_space(directory, earlier)
         data_directory.make_directory(self._directory, 0o700)
         sync_directory(directory)
         self._take_over(contents)

@@ -39,7 +39,7 @@ _HEADER_BYTES: Final = 100
 """Size of the header in SQLite's file format; a shorter file is truncated. Source: sqlite.org/fileformat.html."""
 _ENTRY_BYTES: Final = 32
 """The most bytes that an entry takes in the new journal besides its command."""
-_ROOM_BYTES: Final = 1024 * 1024
+_SPARE_BYTES: Final = 1024 * 1024
 """Extra disk space that a conversion needs, for preallocation and for the file of `bar_earlier_versions`."""
 _READ_ERRORS: Final = (sqlite3.Error, msgspec.MsgspecError, ValueError, TypeError, OverflowError)
 """Errors that reading a damaged file can cause: SQLite's own, and those of values with the wrong type."""
@@ -124,13 +124,13 @@ def _read(path: Path, db: sqlite3.Connection) -> Earlier:
     return Earlier(Meta(*structs.astuple(meta)), entries)
 
 
-def check_room(directory: Path, earlier: Earlier) -> None:
-    """Check that the disk has room for a converted copy of the old journal beside the original.
+def check_space(directory: Path, earlier: Earlier) -> None:
+    """Check that the disk has space for a converted copy of the old journal beside the original.
 
     Raises:
-        Unusable: the disk has too little room; the message says how much is needed and how much is free.
+        Unusable: the disk has too little space; the message says how much is needed and how much is free.
     """
-    needed = sum(len(command) + _ENTRY_BYTES for command, _, _ in earlier.entries) + _ROOM_BYTES
+    needed = sum(len(command) + _ENTRY_BYTES for command, _, _ in earlier.entries) + _SPARE_BYTES
     free = shutil.disk_usage(directory).free
     if free < needed:
         raise Unusable(

@@ -160,8 +160,8 @@ class HostChecks:
         elif abs(ahead_ms) < CLOCK_OFF_MS:
             self._is_off_log_time = False
 
-    def why_no_room(self, operation: Operation, machine: StateMachine) -> Failure | None:
-        """The failure for an operation for which the members lack disk space or memory; None if there is room."""
+    def why_no_capacity(self, operation: Operation, machine: StateMachine) -> Failure | None:
+        """The failure for an operation for which the members lack disk space or memory; None if they have enough."""
         if not accepts_jobs(machine) and adds_jobs(operation):
             return Failure(DISK_FULL, WHY_DISK_FULL, RETRY_AFTER_S)
         if self.memory is None or self.memory.failure is None:

@@ -277,12 +277,12 @@ def submit_next(
     """
     given: ipc.Next = decode_request(ipc.NEXT, body)
     both = _Both(replica, reply, given.is_strict)
-    line = id(both)
-    settling = replica.submit(ipc.OPERATE, given.settling, 0, both.on_settled, line, encode=encode)
+    channel = id(both)
+    settling = replica.submit(ipc.OPERATE, given.settling, 0, both.on_settled, channel, encode=encode)
     if both.is_over:
         return settling
     try:
-        both.dequeue = replica.submit(ipc.OPERATE, given.dequeue, wait_ms, both.on_dequeued, line, encode=encode)
+        both.dequeue = replica.submit(ipc.OPERATE, given.dequeue, wait_ms, both.on_dequeued, channel, encode=encode)
     except InvalidRequest:
         replica.cancel(settling)
         raise

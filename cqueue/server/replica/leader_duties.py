@@ -21,9 +21,9 @@ from cqueue.server.raft.node import Consensus
 log = logs.of(__name__)
 
 PROPOSE_AGAIN_S: Final = 1.0
-"""Time after which a schedule's run times (slots) are proposed again, since a proposal may be lost."""
+"""Time after which a schedule's occurrences are proposed again, since a proposal may be lost."""
 AHEAD_MS: Final = 86_400_000
-"""How far ahead a schedule's run times are logged, apart from its next run. So new time zone data applies in a day."""
+"""How far ahead a schedule's occurrences are logged, apart from the next one. So new time zones apply in a day."""
 PLANS_MAX: Final = 100
 """Maximum number of schedules planned in one iteration."""
 PLANNING_S_MAX: Final = 0.01
@@ -31,13 +31,13 @@ PLANNING_S_MAX: Final = 0.01
 
 
 class LeaderDuties:
-    """Proposes ticks (empty entries that advance the log's time) and slots (run times of schedules) when due."""
+    """Proposes ticks (empty entries that advance the log's time) and occurrences of schedules when due."""
 
     def __init__(self, clock: Clock) -> None:
         self._planner = Planner(clock)
 
     def perform(self, consensus: Consensus, machine: StateMachine) -> None:
-        """On the leader: propose a tick if something is due, and slots for schedules that need them."""
+        """On the leader: propose a tick if something is due, and occurrences for schedules that need them."""
         if consensus.is_leader:
             consensus.adjust_time(machine.now_ms)
         self._planner.plan(consensus, machine)
@@ -57,10 +57,12 @@ class LeaderDuties:
 
 
 class Planner:
-    """Computes the next run times (slots) of each schedule, and proposes them to the log before they are due.
+    """Computes the next occurrences of each schedule, and proposes them to the log before they are due.
 
-    The state machine ignores a proposal that does not continue from the last slot in the log. So it does no harm if
-    slots are proposed twice, or by two leaders. _last: the last plan proposed, which may not be applied yet.
+    The state machine ignores a proposal that does not continue from the last occurrence in the log. So it does no
+    harm if occurrences are proposed twice, or by two leaders.
+
+    _last: the last plan proposed, which may not be applied yet.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -69,7 +71,7 @@ class Planner:
         self._again_s = 0.0
 
     def has_work(self, consensus: Consensus, machine: StateMachine) -> bool:
-        """Whether this node leads, and some schedule needs slots that are not proposed yet."""
+        """Whether this node leads, and some schedule needs occurrences that are not proposed yet."""
         if not machine.state.schedules.unplanned or not consensus.is_leader:
             return False
         if self._last is None or self._again_s <= self._clock.monotonic_s():
@@ -81,7 +83,7 @@ class Planner:
         )
 
     def plan(self, consensus: Consensus, machine: StateMachine) -> None:
-        """Propose slots for some of the schedules that have few left."""
+        """Propose occurrences for some of the schedules that have few left."""
         if not self.has_work(consensus, machine):
             return
         schedules, plans = machine.state.schedules, []
@@ -89,12 +91,12 @@ class Planner:
         until_s = self._clock.monotonic_s() + PLANNING_S_MAX
         for name in list(islice(schedules.unplanned, PLANS_MAX)):
             schedule = schedules.get(name)
-            slots = schedule and self._next_slots(schedule, now_ms)
-            if schedule and slots:
-                plans.append(Planned(name, schedule.changed_index, schedule.planned_ms, slots))
+            occurrences = schedule and self._next_occurrences(schedule, now_ms)
+            if schedule and occurrences:
+                plans.append(Planned(name, schedule.changed_index, schedule.planned_ms, occurrences))
             else:
-                # Nothing to plan, or not before its next slot has come up, which puts the schedule back into
-                # `unplanned`.
+                # Nothing to plan, or not before its next occurrence has come up, which puts the schedule
+                # back into `unplanned`.
                 schedules.unplanned.pop(name)
             if self._clock.monotonic_s() >= until_s:
                 break
@@ -102,30 +104,30 @@ class Planner:
             self._last, self._again_s = plans[-1], until_s + PROPOSE_AGAIN_S
             consensus.propose(log_entry.encode(0, 0, 0, [ipc.encode(Plan(plans))]))
 
-    def _next_slots(self, schedule: Schedule, now_ms: int) -> tuple[int, ...]:
+    def _next_occurrences(self, schedule: Schedule, now_ms: int) -> tuple[int, ...]:
         try:
-            return _next_slots(schedule, now_ms)
+            return _next_occurrences(schedule, now_ms)
         except cron.UnreadableRule as error:
             log.warning("schedule_not_planned", schedule=schedule.name, why=str(error))
             return ()
 
 
-def _next_slots(schedule: Schedule, now_ms: int) -> tuple[int, ...]:
-    """A schedule's next run times after those already logged, without missed runs that will not be caught up on."""
+def _next_occurrences(schedule: Schedule, now_ms: int) -> tuple[int, ...]:
+    """A schedule's next occurrences after those already logged, without missed runs that will not be caught up on."""
     rule, after_ms = schedule.settings.rule, cron.plan_end_ms(schedule)
     late_ms = now_ms - constants.OCCURRENCE_LATE_MS
     missed: tuple[int, ...] = ()
     if after_ms < late_ms:
         if schedule.slots:
-            # These slots come up first, which determines how many missed ones are caught up on.
+            # These occurrences come up first, which determines how many missed ones are caught up on.
             return ()
         if after_ms < schedule.came_up_ms:
             late_ms = min(late_ms, schedule.came_up_ms + 1)
-        # Include one more than will be caught up on, so that the log can tell that slots were missed.
+        # Include one more than will be caught up on, so that the log can tell that occurrences were missed.
         missed_max = 1 + max(schedule.settings.missed_max - schedule.missed_before(after_ms + 1), 0)
         found = cron.next_slots(rule, after_ms, min(missed_max, constants.OCCURRENCES_PLANNED_MAX))
-        missed = tuple(slot_ms for slot_ms in found if slot_ms < late_ms)
+        missed = tuple(at_ms for at_ms in found if at_ms < late_ms)
         after_ms = late_ms - 1 if len(missed) == missed_max else max(missed, default=after_ms)
-    slots = missed + cron.next_slots(rule, after_ms, constants.OCCURRENCES_PLANNED_MAX - len(missed))
-    soon = tuple(slot_ms for slot_ms in slots if slot_ms <= now_ms + AHEAD_MS)
-    return soon if soon or schedule.slots else slots[:1]
+    occurrences = missed + cron.next_slots(rule, after_ms, constants.OCCURRENCES_PLANNED_MAX - len(missed))
+    soon = tuple(at_ms for at_ms in occurrences if at_ms <= now_ms + AHEAD_MS)
+    return soon if soon or schedule.slots else occurrences[:1]

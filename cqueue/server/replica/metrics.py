@@ -2,7 +2,7 @@
 
 Counts of a worker that has died are kept; its gauges, such as the number of waiting consumers, are dropped. Events of
 jobs are counted on the node that received the request, when the batch is applied. Each batch is thus counted once,
-whichever node leads, and entries applied again after a restart are not counted. Schedule slots belong to no request,
+whichever node leads, and entries applied again after a restart are not counted. Occurrences belong to no request,
 and are counted by the leader. So the sum over all nodes is correct. Nothing depends on these numbers.
 """
 
@@ -91,7 +91,7 @@ class ReplicaMetrics:
             self._counted.count(_LEADERS)
         self._leader = epoch
 
-    def slots_came_up(self, outcomes: list[Outcome]) -> None:
+    def count_occurrences(self, outcomes: list[Outcome]) -> None:
         """Count, by outcome, the scheduled runs that became due in an entry that this node applied as the leader."""
         for outcome in outcomes:
             self._counted.count(("cqueue_schedule_slots_total", outcome))

@@ -199,7 +199,7 @@ class Replica:
         body: bytes,
         wait_ms: int,
         reply: ReplyCallback,
-        line: int = 0,
+        channel: int = 0,
         *,
         encode: Encode = encode_whole,
     ) -> Request:
@@ -228,7 +228,7 @@ class Replica:
             number=self._request_number,
             deadline_s=deadline_s,
             encoded=encoded,
-            line=line,
+            channel=channel,
             encode=encode,
         )
         if wait_ms and not self._draining:
@@ -364,7 +364,7 @@ class Replica:
         no_ids = self._host_checks.bounds.why_no_ids(self.machine.state)
         if no_ids and adds_jobs(operation):
             return Failure("not_ready", no_ids, 1)
-        failure = self._host_checks.why_no_room(operation, self.machine)
+        failure = self._host_checks.why_no_capacity(operation, self.machine)
         if size > SMALL_BYTES and failure is None and self._host_checks.memory is not None:
             return self._host_checks.memory.why_too_large(operation, size)
         return failure
@@ -508,8 +508,8 @@ class Replica:
         batch = self._proposals.take(data)
         applied = apply_entry(self.machine, index, data, None if batch is None else batch.operations)
         if self.machine.occurrence_outcomes and self._consensus.is_leader and self._consensus.is_current:
-            # Only one node leads in the entry's term, so each slot is counted once in the cluster.
-            self.metrics.slots_came_up(self.machine.occurrence_outcomes)
+            # Only one node leads in the entry's term, so each occurrence is counted once in the cluster.
+            self.metrics.count_occurrences(self.machine.occurrence_outcomes)
         if self._index_waiters.open:
             self._index_waiters.reached(index)
         if applied.number and not applied.session:
@@ -712,7 +712,7 @@ def awaited_job(query: Query, result: Result) -> int | None:
 def is_repeat(request: Request, result: Dequeued, state: State) -> bool:
     """Whether another dequeue with the very same key holds a job, as after an HTTP library has repeated a request."""
     key = request.operation.key
-    if key is None or request.line == OF_STREAMS:  # A stream may use the key of its previous dequeue again.
+    if key is None or request.channel == OF_STREAMS:  # A stream may use the key of its previous dequeue again.
         return False
     own_token = result.jobs[0].lease_token if result.jobs else 0
     for index, first_token, ids in state.deliveries.answers_to(key):
@@ -754,7 +754,7 @@ class LongOperation(Struct, eq=False):
     def submit_next(self) -> None:
         """Submit the next part."""
         part = part_of(self.operation, len(self.outcomes))
-        self.replica.submit(ipc.OPERATE, ipc.encode(part), 0, self._on_reply, self.request.line)
+        self.replica.submit(ipc.OPERATE, ipc.encode(part), 0, self._on_reply, self.request.channel)
 
     def _on_reply(self, outcome: int, index: int, body: bytes) -> None:
         settled = decode_settled(body) if outcome == ipc.RESULT else None

@@ -28,7 +28,7 @@ Encode = Callable[[Result, "Request"], bytes]
 """Encodes the result of a request."""
 
 OF_STREAMS: Final = -1
-"""The `line` of the requests of all streams, whose clients send messages without waiting for the answers."""
+"""The `channel` of the requests of all streams, whose clients send messages without waiting for the answers."""
 
 _VERBS: Final = frozenset((ipc.ADD, ipc.REMOVE, ipc.TRANSFER, ipc.BOOTSTRAP))
 _decode_query: Final = msgspec.msgpack.Decoder(Query).decode
@@ -57,7 +57,7 @@ class Request(Struct, eq=False):
     parked: whether the request waits for a job to arrive or to finish.
     woken: whether the request is a dequeue that has waited and is now trying again.
     empty_index: the log index at which a dequeue last found no job.
-    line: requests with the same line are proposed in the order of their arrival; 0 is no line.
+    channel: requests with the same channel are proposed in the order of their arrival; 0 is no channel.
     is_held_back: whether the request has had to wait for large requests; see `cqueue.server.replica.window`.
     is_repeat: whether the request has turned out to be a copy of a dequeue whose response was lost.
     withheld: the count of a dequeue that is logged with a count of 0 for now; see `dispatcher.withhold`.
@@ -70,7 +70,7 @@ class Request(Struct, eq=False):
     number: int
     deadline_s: float
     encoded: bytes = b""
-    line: int = 0
+    channel: int = 0
     encode: Encode = encode_whole
     is_held_back: bool = False
     is_repeat: bool = False

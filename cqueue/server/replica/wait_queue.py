@@ -207,9 +207,9 @@ class WaitQueue:
             return []
         if len(groups) > _JOINING_MAX:
             return []
-        lines = [group.parked for group in groups if _takes_type(group.operation, kind)]
+        waitlists = [group.parked for group in groups if _takes_type(group.operation, kind)]
         oldest = []
-        for request in merge(*lines):
+        for request in merge(*waitlists):
             oldest.append(request)
             count -= request.operation.count
             if count <= 0:

@@ -35,13 +35,13 @@ class Window:
     """Decides when this node proposes a large request.
 
     waiting: the requests that are held back, in order. They exist only while a large request is under way.
-    _lines: the `line` of each of those requests.
+    _channels: the `channel` of each of those requests.
     _admitted_bytes: the size of the large requests in the batch that is being built.
     """
 
     def __init__(self) -> None:
         self.waiting: list[Request] = []
-        self._lines: set[int] = set()
+        self._channels: set[int] = set()
         self._admitted_bytes = self._flying_bytes = self._ended_bytes = 0
         self._bytes_max = 0.0
         self._measured_s = -inf
@@ -49,17 +49,17 @@ class Window:
     def admits(self, request: Request, now_s: float) -> bool:
         """Whether a request may join the batch that is being built. If not, the request waits here."""
         size = len(request.encoded)
-        if size < LARGE_BYTES and (not request.line or request.line not in self._lines):
+        if size < LARGE_BYTES and (not request.channel or request.channel not in self._channels):
             return True
-        if not self.waiting and self._has_room(size, now_s):
+        if not self.waiting and self._has_capacity(size, now_s):
             self._admitted_bytes += size
             return True
         request.is_held_back = True
         self.waiting.append(request)
-        self._lines.add(request.line)
+        self._channels.add(request.channel)
         return False
 
-    def _has_room(self, size: int, now_s: float) -> bool:
+    def _has_capacity(self, size: int, now_s: float) -> bool:
         used_bytes = self._flying_bytes + self._admitted_bytes
         measured_bytes = self._bytes_max if now_s < self._measured_s + MEASURED_S else 0
         return not used_bytes or used_bytes + size <= max(measured_bytes, BYTES_MIN)
@@ -91,5 +91,5 @@ class Window:
             needed_s = taken_s * min(len(request.encoded) / flight.bytes, 1)
             (in_time if now_s + needed_s < request.until_s() else too_late).append(request)
         self.waiting.clear()
-        self._lines.clear()
+        self._channels.clear()
         return in_time, too_late

@@ -356,7 +356,7 @@ def test_only_root_gives_its_files_to_the_owner_of_the_directory(tmp_path, monke
     assert given == ({tmp_path / "file": (owner, 50)} if is_given else {})
 
 
-@pytest.mark.parametrize("free_bytes", [0, data_directory.ROOM_BYTES_MIN])
+@pytest.mark.parametrize("free_bytes", [0, data_directory.FREE_BYTES_MIN])
 def test_a_lack_of_inodes_is_reported_only_if_the_disk_has_free_space(tmp_path, monkeypatch, free_bytes, wording):
     system = SimpleNamespace(
         f_files=9, f_favail=0, f_bavail=free_bytes, f_bfree=free_bytes, f_blocks=1 << 30, f_frsize=1

@@ -74,7 +74,7 @@ def test_a_node_does_not_survive_a_bug_in_a_change(calm, monkeypatch):
     """It could not tell the client that nothing has changed."""
     replica = replica_of(calm, calm.ids[0])
     replica.guard.is_on = True
-    monkeypatch.setattr(HostChecks, "why_no_room", lambda *_: 1 / 0)
+    monkeypatch.setattr(HostChecks, "why_no_capacity", lambda *_: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         operate(calm, calm.ids[0], ENQUEUE)
     monkeypatch.setattr(AdminCommands, "advance", lambda *_: 1 / 0)

@@ -130,7 +130,7 @@ HOURLY = ScheduleSettings(Rule(every_ms=60 * MINUTE_MS), NewJob("send", b"1"))
 )
 def test_of_the_missed_slots_only_those_are_planned_that_the_log_has_to_see(fields, minutes) -> None:
     settings = ScheduleSettings(Rule(every_ms=MINUTE_MS), NewJob("send", b"1"), missed_max=0)
-    planned = leader_duties._next_slots(Schedule("s", settings, 1, 1, **fields), 100 * MINUTE_MS)
+    planned = leader_duties._next_occurrences(Schedule("s", settings, 1, 1, **fields), 100 * MINUTE_MS)
     assert [slot_ms // MINUTE_MS for slot_ms in planned[:3]] == minutes
 
 

@@ -62,10 +62,10 @@ from cqueue.server.web.clusters.links import CHOSEN, ENDLESS, FORWARDED, tunnel
 from cqueue.server.web.clusters.schedules import ask_for_schedule, set_schedule
 from cqueue.server.web.http import Environ, request_body
 from cqueue.server.web.http.connection import client_of
+from cqueue.server.web.http.permits import PERMIT
 from cqueue.server.web.http.problems import Problem, request_id_of
 from cqueue.server.web.http.request_body import BODY
 from cqueue.server.web.http.response import Answer, TakenOver
-from cqueue.server.web.http.turns import TURN
 from cqueue.server.web.replica.link import Handling
 from cqueue.server.web.schemas.filters import FilteredAnswer
 from cqueue.server.web.schemas.parameters import KEY
@@ -542,9 +542,9 @@ def _forward(ask: Callable[[Environ], Answer], environ: Environ) -> Handling[Ans
     `Dequeue-Key` with that index could release jobs that the client still holds. So the key is not forwarded, and a
     client that sent a key gets back the index from that key.
     """
-    if TURN in environ:  # Another cluster may be down, or its own turns may be waiting for this cluster.
-        environ[TURN].end()
-        size = environ[TURN].size
+    if PERMIT in environ:  # Another cluster may be down, or its own permits may be waiting for this cluster.
+        environ[PERMIT].end()
+        size = environ[PERMIT].size
         if size > spool.REPORT_BYTES and not spool.of_process.can_spare(FORWARDED_COPIES * size):
             raise spool.no_memory()
     key: str | None = environ.get("HTTP_DEQUEUE_KEY")

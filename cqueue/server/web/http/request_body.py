@@ -18,7 +18,7 @@ from msgspec import inspect
 
 from cqueue.errors import Refused
 from cqueue.server.node.spool import PIECE_BYTES, SMALL_BYTES, SpooledParts
-from cqueue.server.web.http import long_lists, turns
+from cqueue.server.web.http import long_lists, permits
 from cqueue.server.web.http.connection import CLIENT
 from cqueue.server.web.http.spellings import respell
 from cqueue.text import hints
@@ -62,7 +62,7 @@ _NAME_CHARS_MAX = 128
 def read(environ: dict[str, Any], bytes_max: int, *, is_json: bool = True) -> bytes:
     """Read the request body, or return b"" if there is none. With `is_json` false, the content type is not checked.
 
-    A large body waits for its turn, which needs a greenlet. `end_turn` has to follow.
+    A large body waits for its permit, which needs a greenlet. `end_permit` has to follow.
 
     Raises:
         Refused: body_too_large, unsupported_media_type, or invalid_json if the body ends early.
@@ -82,7 +82,7 @@ def read(environ: dict[str, Any], bytes_max: int, *, is_json: bool = True) -> by
         if 0 < size <= SMALL_BYTES and RECEIVED not in environ:
             data = environ["wsgi.input"].read(size)
         else:
-            data = _read_in_turn(environ, size, bytes_max)
+            data = _read_with_permit(environ, size, bytes_max)
     except (OSError, ParseException) as error:
         raise Refused(f"the body could not be read: {error}", code="invalid_json") from error
     if len(data) < size:
@@ -91,8 +91,8 @@ def read(environ: dict[str, Any], bytes_max: int, *, is_json: bool = True) -> by
     return data
 
 
-def _read_in_turn(environ: dict[str, Any], size: int, bytes_max: int) -> bytes:
-    """Receive a body that is large or chunked, and take it from the spool when its turn has begun."""
+def _read_with_permit(environ: dict[str, Any], size: int, bytes_max: int) -> bytes:
+    """Receive a body that is large or chunked, and take it from the spool when its permit has begun."""
     if RECEIVED in environ:
         received = SpooledParts()
         for part in environ.pop(RECEIVED):
@@ -102,7 +102,7 @@ def _read_in_turn(environ: dict[str, Any], size: int, bytes_max: int) -> bytes:
     if received.size > bytes_max:
         raise _too_large(bytes_max)
     if received.size > SMALL_BYTES:
-        environ[turns.TURN] = turns.of_process.wait(received.size, environ.get(CLIENT))
+        environ[permits.PERMIT] = permits.of_process.wait(received.size, environ.get(CLIENT))
     return received.read()
 
 
@@ -114,10 +114,10 @@ def _pieces_of(source: Any, size: int) -> Iterator[bytes]:
         del data  # The client may stall.
 
 
-def end_turn(environ: dict[str, Any]) -> None:
-    """If a request has a turn, end it, and forget the body."""
-    if turns.TURN in environ:
-        environ.pop(turns.TURN).end()
+def end_permit(environ: dict[str, Any]) -> None:
+    """If a request has a permit, end it, and forget the body."""
+    if permits.PERMIT in environ:
+        environ.pop(permits.PERMIT).end()
         environ.pop(BODY, None)
 
 

@@ -62,14 +62,14 @@ class Filling:
 
     size: the size of all pieces together.
     _plan: for each piece that is left, whether the replica has to fill it in, and its template or else its text.
-    _parts, _room, _text_room: the template that is being planned, and how many bytes and bytes of text it can take.
+    _parts, _bytes_left, _text_bytes_left: the template that is being planned, and what it can still take.
     """
 
     def __init__(self, text: bytes, pins: Pins) -> None:
         self._pins = pins
         self._plan: deque[tuple[bool, Spooled]] = deque()
         self._parts: ipc.Template = []
-        self._room, self._text_room = ipc.PIECE_BYTES, TEXT_BYTES_MAX
+        self._bytes_left, self._text_bytes_left = ipc.PIECE_BYTES, TEXT_BYTES_MAX
         self.size = start = 0
         for found in _references(text):
             if (pin := pins.get(found[1])) is not None:
@@ -104,30 +104,30 @@ class Filling:
 
     def _add_text(self, text: bytes) -> None:
         self.size += len(text)
-        if len(text) > self._text_room:
+        if len(text) > self._text_bytes_left:
             self._end_template()
         if len(text) > TEXT_BYTES_MAX:
             self._plan.append((False, Spooled(text)))
         else:
             self._parts.append(text)
-            self._text_room -= len(text)
+            self._text_bytes_left -= len(text)
 
     def _add_value(self, request_id: int, number: int, size: int) -> None:
         self.size += size
         start = 0
         while start < size:
-            if not self._room:
+            if not self._bytes_left:
                 self._end_template()
-            end = min(size, start + self._room)
+            end = min(size, start + self._bytes_left)
             self._parts.append((request_id, number, start, end))
-            self._room -= end - start
+            self._bytes_left -= end - start
             start = end
 
     def _end_template(self) -> None:
         if self._parts:
             self._plan.append((True, Spooled(ipc.encode(self._parts))))
         self._parts = []
-        self._room, self._text_room = ipc.PIECE_BYTES, TEXT_BYTES_MAX
+        self._bytes_left, self._text_bytes_left = ipc.PIECE_BYTES, TEXT_BYTES_MAX
 
 
 def spooled(text: bytes, pins: Pins) -> SpooledParts:

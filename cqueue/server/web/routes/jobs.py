@@ -22,7 +22,7 @@ from cqueue.server.core.types.results import Dequeued, Done, Refusal, Settled
 from cqueue.server.node.ipc import BY_REFERENCE, FIRST, LOAD, NEXT, OPERATE, SETTLE, Next, decode_first, encode, key_of
 from cqueue.server.web.auth.principal import AUDIT_FIELDS, CANCELLERS, CONSUMERS, OPERATORS, PRODUCERS, principal_of
 from cqueue.server.web.clusters.settings import copy_settings, foreign_queues
-from cqueue.server.web.http import Environ, turns
+from cqueue.server.web.http import Environ, permits
 from cqueue.server.web.http.connection import ClientConnection, client_of
 from cqueue.server.web.http.problems import KINDS, Problem
 from cqueue.server.web.http.response import Answer
@@ -219,8 +219,9 @@ def _dequeue(replica: ReplicaClient, environ: Environ) -> Handling[Answer]:
     caller = client_of(environ)
     wanted = replica.encode_operation(environ, operation, encoded)
     _note_load(replica, environ, operation)
-    if turns.TURN in environ:  # Otherwise idle consumers with thousands of types would keep ending each other's waits.
-        environ[turns.TURN].end()
+    # Otherwise idle consumers with thousands of types would keep ending each other's waits.
+    if permits.PERMIT in environ:
+        environ[permits.PERMIT].end()
     pins: Pins = {}
     jobs, index = yield from replica.dequeuing(wanted, wait_ms, caller, pins)
     jobs, on_lost = replica.deliverable(environ, caller, jobs)
@@ -360,8 +361,8 @@ def _settle_and_dequeue(
 
 
 def _allowed_wait_ms(environ: Environ, wait_ms: int | None) -> int | None:
-    """A large request keeps its turn while it waits for a job, so it must not wait while others need a turn."""
-    return 0 if turns.TURN in environ and turns.of_process.waiting else wait_ms
+    """A large request keeps its permit while it waits for a job, so it must not wait while others need a permit."""
+    return 0 if permits.PERMIT in environ and permits.of_process.waiting else wait_ms
 
 
 def _ask(

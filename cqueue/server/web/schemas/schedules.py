@@ -152,7 +152,7 @@ def schedules_json(schedules: list[Schedule], cursor: str | None, log_name: str)
 
 
 def schedule_answer(schedule: Schedule, next_max: int) -> models.Schedule:
-    """A schedule for a response, with its next `next_max` slots."""
+    """A schedule for a response, with its next `next_max` occurrences."""
     settings = schedule.settings
     rule, missed_max = settings.rule, settings.missed_max
     job = {name: value for name, value in enqueue.template_fields(settings.job).items() if value is not None}
@@ -165,7 +165,7 @@ def schedule_answer(schedule: Schedule, next_max: int) -> models.Schedule:
         job=job,
         missed=_MISSED[min(missed_max, 2)],
         overlap=settings.overlap,
-        next=tuple(map(shown_time, _next_slots(schedule, next_max))),
+        next=tuple(map(shown_time, _next_occurrences(schedule, next_max))),
         cron=rule.cron or None,
         time_zone=rule.zone or None,
         every_seconds=every_s,
@@ -183,11 +183,13 @@ def _skipped(schedule: Schedule) -> models.SkippedSlot | None:
     return SkippedAnswer(shown_time(schedule.skipped_ms), "overlap" if why == "duplicate" else why, why == "duplicate")
 
 
-def _next_slots(schedule: Schedule, next_max: int) -> list[int]:
+def _next_occurrences(schedule: Schedule, next_max: int) -> list[int]:
     """Return the next times at which the schedule is due: first those planned in the Raft log, then computed ones."""
     if schedule.paused:
         return []
-    slots = list(schedule.slots[:next_max])
+    occurrences = list(schedule.slots[:next_max])
     with suppress(timetable.UnreadableRule):
-        slots += islice(timetable.slots(schedule.settings.rule, timetable.plan_end_ms(schedule)), next_max - len(slots))
-    return slots
+        occurrences += islice(
+            timetable.slots(schedule.settings.rule, timetable.plan_end_ms(schedule)), next_max - len(occurrences)
+        )
+    return occurrences

@@ -92,7 +92,7 @@ _decode_messages = msgspec.json.Decoder(Message | list[Message]).decode
 _decode_subscribe = msgspec.json.Decoder(SubscribeBody).decode
 _decode_any = msgspec.json.Decoder().decode
 _decode_parts = msgspec.json.Decoder(dict[str, Raw] | list[Raw]).decode
-_NO_ROOM: Final = (msgspec.ValidationError, OverflowError)
+_OUT_OF_RANGE: Final = (msgspec.ValidationError, OverflowError)
 _LEVELS_ABOVE_PAYLOAD: Final = 3
 """How many levels of nesting enclose a payload: the message, its array of jobs, and the job."""
 encode = msgspec.json.Encoder().encode
@@ -142,7 +142,7 @@ class Msgpack(Json):
         """
         try:
             return _to_msgpack(super().written(messages))
-        except _NO_ROOM:
+        except _OUT_OF_RANGE:
             packed = [_in_parts(message, _LEVELS_ABOVE_PAYLOAD) for message in messages]
             return msgspec.msgpack.encode(packed[0] if len(packed) == 1 else packed)
 
@@ -151,7 +151,7 @@ def _to_msgpack(data: bytes) -> bytes:
     """Convert JSON to msgpack.
 
     Raises:
-        _NO_ROOM: a number is beyond 64 bits.
+        _OUT_OF_RANGE: a number is beyond 64 bits.
     """
     return msgspec.msgpack.encode(_decode_any(data))
 
@@ -163,7 +163,7 @@ def _in_parts(data: bytes, levels: int) -> Any:
     """
     try:
         return Raw(_to_msgpack(data))
-    except _NO_ROOM:
+    except _OUT_OF_RANGE:
         if not levels:
             return data
     parts = _decode_parts(data)

@@ -17,7 +17,7 @@ A request whose head is in the cache `KnownHeads` takes this way:
 5. If the generator returns its answer in the event loop, `_finish` writes as much as the socket accepts at once. The
    greenlet is woken only if bytes remain to be written, or if the connection ends.
 
-If a request with a large body has to wait for its turn, the greenlet runs its generator from the start.
+If a request with a large body has to wait for its permit, the greenlet runs its generator from the start.
 
 Any other request, such as one with a new head or with a body that arrives slowly, is parsed in the greenlet. There
 `answer` adds the head to the cache, runs the generator to its end with `complete`, and writes the answer.
@@ -38,7 +38,7 @@ from msgspec.structs import astuple
 
 from cqueue.errors import CqueueError
 from cqueue.server.node.spool import SMALL_BYTES, Spooled
-from cqueue.server.web.http import turns
+from cqueue.server.web.http import permits
 from cqueue.server.web.http.connection import CLIENT
 from cqueue.server.web.http.request_body import BODY, RECEIVED, is_plain
 from cqueue.server.web.http.response import Answer, begin_writing, take_bytes, write, write_rest
@@ -328,9 +328,9 @@ def _size_of(parts: Sequence[Spooled]) -> int:
 
 
 def _add_large_body(environ: dict[str, Any], start: bytes, rest: Sequence[Spooled], known: Known) -> None:
-    """Add a body with its turn if that begins at once, and else as pieces."""
-    if known.is_plain and turns.of_process.has_room(known.length):
-        environ[turns.TURN] = turns.of_process.ask(known.length, environ.get(CLIENT))
+    """Add a body with its permit if that begins at once, and else as pieces."""
+    if known.is_plain and permits.of_process.has_capacity(known.length):
+        environ[permits.PERMIT] = permits.of_process.ask(known.length, environ.get(CLIENT))
         environ[BODY] = b"".join([start, *[part.read() for part in rest]])
     else:
         environ[RECEIVED] = [Spooled(start), *rest]

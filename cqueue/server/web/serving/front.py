@@ -35,10 +35,10 @@ from cqueue.server.web.auth.principal import AUDIT_FIELDS, PRINCIPAL, Principal
 from cqueue.server.web.clusters.links import FORWARDED
 from cqueue.server.web.http import Environ, problems
 from cqueue.server.web.http.connection import ClientConnection, client_of, set_client_address
+from cqueue.server.web.http.permits import PERMIT
 from cqueue.server.web.http.problems import Problem, path_of
-from cqueue.server.web.http.request_body import end_turn
+from cqueue.server.web.http.request_body import end_permit
 from cqueue.server.web.http.response import STATUS_LINES, Answer
-from cqueue.server.web.http.turns import TURN
 from cqueue.server.web.replica.client import METHODS, ReplicaClient
 from cqueue.server.web.replica.link import OVERLOADED_RETRY_S, Handling, ReplicaLink, complete, wait
 from cqueue.server.web.routes.route_spec import Application, Route, Shed, placeholders
@@ -133,7 +133,7 @@ class Front:
         except Exception as error:  # noqa: BLE001 - every error becomes an error response
             return _answer_error(error, environ, route)
         finally:
-            end_turn(environ)
+            end_permit(environ)
 
     def steps(  # noqa: PLR0912 - in one place
         self, environ: Environ, route: Route, values: tuple[Any, ...]
@@ -169,8 +169,8 @@ class Front:
         except Exception as error:  # noqa: BLE001 - every error becomes an error response
             answer = _answer_error(error, environ, route)
         finally:
-            if TURN in environ:  # This saves small requests a call.
-                end_turn(environ)
+            if PERMIT in environ:  # This saves small requests a call.
+                end_permit(environ)
         method = environ["REQUEST_METHOD"]
         if method in _READS:
             yield from _finish_read(answer, environ)

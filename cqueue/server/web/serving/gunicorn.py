@@ -44,7 +44,7 @@ from cqueue.server.node.config import Settings
 from cqueue.server.node.tls import TlsFiles
 from cqueue.server.web.auth.authenticator import Access
 from cqueue.server.web.auth.push_hosts import PushHosts
-from cqueue.server.web.http import response, turns
+from cqueue.server.web.http import permits, response
 from cqueue.server.web.http.connection import STALLED_S_MAX, Tls, linger
 from cqueue.server.web.http.problems import Problem, new_request_id
 from cqueue.server.web.http.response import Answer, write
@@ -168,8 +168,8 @@ class _Application(BaseApplication):  # type: ignore[misc] # gunicorn has no typ
         self.link = ReplicaLink(
             self._replica_path, request_timeout_s=settings.request_timeout_s, overload_ms=settings.overload_ms
         )
-        budget_bytes = min(spool.budget_of(settings), turns.RUNNING_BYTES_MAX)
-        turns.of_process = turns.Turns(budget_bytes, settings.request_timeout_s, self._end_waits_of)
+        budget_bytes = min(spool.budget_of(settings), permits.RUNNING_BYTES_MAX)
+        permits.of_process = permits.Permits(budget_bytes, settings.request_timeout_s, self._end_waits_of)
         self.pusher = Pusher(self.link, PushHosts(settings.push_hosts), self._push_lock.fileno())
         front: Any = create_app(self.link, settings, self._access, self.tls).wsgi_app
         self.heads = KnownHeads(front, settings.body_bytes_max)

@@ -28,7 +28,7 @@ from cqueue.server.web.sqs.errors import SqsError
 from cqueue.server.web.sqs.queue_attributes import FIFO, QueueUrls, name_in_url
 
 KEYS_REST_S: Final = 1.0
-"""How long operations are sent without idempotency keys after the cluster has run out of room for keys."""
+"""How long operations are sent without idempotency keys after the cluster has run out of capacity for keys."""
 
 _KEY: Final = re.compile(r"[!-~]{1,200}").fullmatch
 _LINEARIZABLE: Final = QueryParameters()

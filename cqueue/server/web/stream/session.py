@@ -29,9 +29,9 @@ from cqueue.server.web.auth.principal import CONSUMERS, PRODUCERS, CallerOperati
 from cqueue.server.web.clusters.router import Router
 from cqueue.server.web.clusters.settings import copy_settings, foreign_queues
 from cqueue.server.web.http import Environ, problems
+from cqueue.server.web.http.permits import Permit
 from cqueue.server.web.http.problems import Problem
 from cqueue.server.web.http.response import Answer, TakenOver
-from cqueue.server.web.http.turns import Turn
 from cqueue.server.web.replica.client import ReplicaClient, result_of
 from cqueue.server.web.replica.link import ReplicaReply
 from cqueue.server.web.routes import jobs
@@ -163,7 +163,8 @@ class StreamSession:
     posted, posted_bytes: the number and the size of the operations that the replica has not answered yet.
     last_place: the highest `rank` of the posted operations; the rank orders the operations within a log entry.
     held_back: the operations that are not posted yet, in order.
-    turns: the turns of large messages, each with the number of answers in all at which it ends. answered: that number.
+    permits: the permits of large messages, each with the number of answers in all at which it ends.
+    answered: that number.
     is_copying: whether a greenlet copies the settings that the first of those operations needs.
     """
 
@@ -179,8 +180,8 @@ class StreamSession:
         self._subscription = Subscription(replica, self._buffer, self._go_on, self._shown, caller.key)
         self._allowed: set[str] = set()
         self._open = self._answered = 0
-        self._turns: deque[tuple[int, Turn]] = deque()
-        socket.on_turn = self._keep_turn
+        self._permits: deque[tuple[int, Permit]] = deque()
+        socket.on_permit = self._keep_permit
         self._held_back: deque[_Call] = deque()
         self._posted = self._posted_bytes = 0
         self._last_place = 0
@@ -202,7 +203,7 @@ class StreamSession:
         finally:
             self._link.on_drain.discard(self._drain)
             self._link.on_sweep.discard(self._check_caller)
-            self._end_turns(inf)
+            self._end_permits(inf)
             self._subscription.end()
             self._subscription.give_back_unseen()
             self._socket.part()
@@ -216,16 +217,16 @@ class StreamSession:
         if self._is_behind:
             self._socket.pause()
 
-    def _keep_turn(self, turn: Turn) -> None:
-        """Keep the turn of the messages that were just read until they are answered."""
-        self._turns.append((self._answered + self._open, turn))
-        self._end_turns(self._answered)
+    def _keep_permit(self, permit: Permit) -> None:
+        """Keep the permit of the messages that were just read until they are answered."""
+        self._permits.append((self._answered + self._open, permit))
+        self._end_permits(self._answered)
         if not self._is_behind:
             self._socket.resume()
 
-    def _end_turns(self, answered: float) -> None:
-        while self._turns and self._turns[0][0] <= answered:
-            self._turns.popleft()[1].end()
+    def _end_permits(self, answered: float) -> None:
+        while self._permits and self._permits[0][0] <= answered:
+            self._permits.popleft()[1].end()
 
     @property
     def _is_behind(self) -> bool:
@@ -384,8 +385,8 @@ class StreamSession:
             caller.principal.audit(f"{route} /stream", str(reply.status), caller.address, **found)
         self._open -= 1
         self._answered += 1
-        if self._turns:
-            self._end_turns(self._answered)
+        if self._permits:
+            self._end_permits(self._answered)
         self._buffer.put(reply)
 
     def _shown(self, problem: Problem) -> bytes:

@@ -35,7 +35,7 @@ from websockets.server import ServerProtocol
 
 from cqueue.server.node.socket_writer import SocketWriter
 from cqueue.server.node.spool import SMALL_BYTES, Spooled
-from cqueue.server.web.http import Environ, turns
+from cqueue.server.web.http import Environ, permits
 from cqueue.server.web.http.connection import TlsSocket, linger
 from cqueue.server.web.http.problems import Problem
 from cqueue.server.web.stream.arrivals import LAST, LENGTH_16, LENGTH_64, MASKED, Arrivals
@@ -89,12 +89,12 @@ class WebSocket:
 
     The event loop reads and writes. The greenlet that calls `serve` waits for the end of the connection.
 
-    on_turn: gets the turn under which large messages were just delivered, and has to end it.
+    on_permit: gets the permit under which large messages were just delivered, and has to end it.
     _taken_s: when the kernel last accepted data to send.
     _heard_s: when the client last sent something, or was sent a ping, which `_has_ping` then says.
     _parts: the fragments received so far of an incomplete message, while `_in_message` is true.
     _later: the pieces of the output that follows `_output`, most of them from the spool.
-    _awaited: the turn for which received data is waiting. Nothing is read meanwhile.
+    _awaited: the permit for which received data is waiting. Nothing is read meanwhile.
     _error: the exception of `on_message` that ended the connection, if any.
 
     Args:
@@ -114,7 +114,7 @@ class WebSocket:
         self._output = SocketWriter()
         self._later: deque[Iterator[bytes]] = deque()
         self._arrivals = Arrivals(message_bytes_max)
-        self._awaited: turns.Turn | None = None
+        self._awaited: permits.Permit | None = None
         self._parts: list[bytes] = []
         self._in_message = False
         self._heard_s = self._taken_s = time.monotonic()
@@ -124,7 +124,7 @@ class WebSocket:
         self._error: Exception | None = None
         self._on_message: Callable[[bytes], None]
         self._on_writable: Callable[[], None] = lambda: None
-        self.on_turn: Callable[[turns.Turn], None] = turns.Turn.end
+        self.on_permit: Callable[[permits.Permit], None] = permits.Permit.end
         with suppress(OSError):
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
             # Here `silence_s` limits how long the client may read nothing, not the timeout for HTTP responses.
@@ -246,24 +246,24 @@ class WebSocket:
         if self._arrivals.is_excess:
             self.close(CloseCode.TRY_AGAIN_LATER, "the node has no memory for further large messages at the moment")
         elif size > SMALL_BYTES:
-            self._awaited = turn = turns.of_process.ask(size, self, partial(self._parse_in_turn, parts))
-            if turn.has_begun:
-                self._parse_in_turn(parts)
+            self._awaited = permit = permits.of_process.ask(size, self, partial(self._parse_with_permit, parts))
+            if permit.has_begun:
+                self._parse_with_permit(parts)
             else:
                 self.pause()
         elif parts:
             self._parse(parts)
 
-    def _parse_in_turn(self, parts: list[Spooled]) -> None:
-        turn, self._awaited = self._awaited, None
-        if turn is None:  # The connection has ended.
+    def _parse_with_permit(self, parts: list[Spooled]) -> None:
+        permit, self._awaited = self._awaited, None
+        if permit is None:  # The connection has ended.
             return
         try:
             self._parse(parts)
         except Exception as error:  # noqa: BLE001 - `serve` raises it
             self._end(error)
         parts.clear()
-        self.on_turn(turn)
+        self.on_permit(permit)
 
     def _parse(self, parts: list[Spooled]) -> None:
         self._protocol.receive_data(b"".join([part.read() for part in parts]))
@@ -291,7 +291,7 @@ class WebSocket:
             self._on_message(message)
 
     def _flush(self) -> None:
-        """Write as much buffered output as the kernel accepts now. `_on_room` writes the rest later."""
+        """Write as much buffered output as the kernel accepts now. `_continue_output` writes the rest later."""
         output, was_empty = self._output, not self._output.unsent_bytes
         for part in self._protocol.data_to_send():
             if self._later:
@@ -308,7 +308,7 @@ class WebSocket:
         if was_empty or has_progress:
             self._taken_s = time.monotonic()
         if output.unsent_bytes:
-            self._writable.start(self._on_room)
+            self._writable.start(self._continue_output)
 
     def _write(self) -> bool:
         """Write until the kernel accepts no more, and return whether it has accepted anything."""
@@ -322,7 +322,7 @@ class WebSocket:
                 unsent_bytes += len(piece)
         return output.unsent_bytes < unsent_bytes
 
-    def _on_room(self) -> None:
+    def _continue_output(self) -> None:
         self._flush()
         if not self._output.unsent_bytes and not self._ended.is_set():
             self._writable.stop()

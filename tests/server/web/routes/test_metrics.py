@@ -111,7 +111,7 @@ def test_schedules_are_counted_by_state_and_their_slots_by_outcome(web: Web, rep
     for name in ("nightly", "hourly", "off"):
         web.send("PUT", f"/schedules/{name}", {"every_seconds": 60})
     web.send("POST", "/schedules/off/pause")
-    replica.tallies.slots_came_up(["enqueued", "missed", "enqueued"])
+    replica.tallies.count_occurrences(["enqueued", "missed", "enqueued"])
     shown = {name: value for name, value in shown_by(web).items() if name.startswith("cqueue_schedule")}
     slots = dict.fromkeys(get_args(Outcome), 0) | {"enqueued": 2, "missed": 1}
     assert shown == {

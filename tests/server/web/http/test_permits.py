@@ -1,4 +1,4 @@
-"""Large requests take turns within a budget of bytes."""
+"""Large requests get permits within a budget of bytes."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ import pytest
 from cqueue.errors import Unavailable
 from cqueue.server.node import spool
 from cqueue.server.node.memory import Memory
-from cqueue.server.web.http import request_body, turns
-from cqueue.server.web.http.turns import Turns
+from cqueue.server.web.http import permits, request_body
+from cqueue.server.web.http.permits import Permits
 
 MB = 1_000_000
 
 
-def ask(line, *sizes):
-    return [line.ask(size, size, lambda: None) for size in sizes]
+def ask(budget, *sizes):
+    return [budget.ask(size, size, lambda: None) for size in sizes]
 
 
 def begun(asked):
-    return [turn.has_begun for turn in asked]
+    return [permit.has_begun for permit in asked]
 
 
 def test_a_request_above_the_budget_runs_alone():
-    asked = ask(Turns(2 * MB), MB, 9 * MB, 10 * MB)
+    asked = ask(Permits(2 * MB), MB, 9 * MB, 10 * MB)
     assert begun(asked) == [True, False, False]
     asked[0].end()
     asked[0].end()
@@ -33,21 +33,21 @@ def test_a_request_above_the_budget_runs_alone():
 
 
 def test_a_smaller_request_passes_larger_ones_that_wait():
-    asked = ask(Turns(100 * MB), 60 * MB, 60 * MB, 20_000)
+    asked = ask(Permits(100 * MB), 60 * MB, 60 * MB, 20_000)
     assert begun(asked) == [True, False, True]
     asked[1].end()
 
 
 def test_a_request_that_waits_too_long_is_refused_and_the_running_ones_are_hurried():
     hurried = []
-    line = Turns(MB, 0.01, hurried.append)
-    [first] = ask(line, MB)
+    budget = Permits(MB, 0.01, hurried.append)
+    [first] = ask(budget, MB)
     with pytest.raises(Unavailable) as refusal:
-        line.wait(MB, None)
-    assert (refusal.value.code, line.waiting) == ("overloaded", [])
-    [second] = ask(line, MB)
+        budget.wait(MB, None)
+    assert (refusal.value.code, budget.waiting) == ("overloaded", [])
+    [second] = ask(budget, MB)
     while not hurried:
-        gevent.sleep(turns.HURRY_S)
+        gevent.sleep(permits.HURRY_S)
     first.end()
     assert (hurried[0], second.has_begun) == ({MB}, True)
 
@@ -62,4 +62,4 @@ def test_a_large_body_is_refused_at_once_if_neither_memory_nor_disk_can_take_it(
         with pytest.raises(Unavailable):
             request_body.read(environ, MB)
         assert source.tell() < MB // 10
-    assert turns.TURN not in environ
+    assert permits.PERMIT not in environ
