@@ -10,8 +10,6 @@
 are in `cqueue.server.web.http.problems`.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 

@@ -3,8 +3,6 @@
 Forks need Unix. `cqueue.system.process_calls` says how each system ends a child whose parent was killed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import os

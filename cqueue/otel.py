@@ -8,8 +8,6 @@ The module only creates spans; the program configures their export. It is separa
 need OpenTelemetry. Sources: OpenTelemetry's semantic conventions for messaging; W3C Trace Context.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -168,7 +166,7 @@ class App(app.App):
     def _trace_tags(self) -> dict[str, str]:
         return _tags_of(trace.get_current_span())
 
-    def worker(self, **settings: Unpack[WorkerSettings]) -> AppWorker:
+    def worker(self, **settings: Unpack[WorkerSettings]) -> "AppWorker":  # noqa: UP037 - for `inspect.signature`
         """Create a worker as `cqueue.App` does, with a middleware that runs each job in a span."""
         if process not in self._middleware:
             self._middleware.insert(0, process)

@@ -1,7 +1,5 @@
 """The pytest fixture `cqueue_queue`, which the plugins of both distributions provide."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
@@ -16,7 +14,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def cqueue_queue() -> Iterator[LocalQueue]:
+def cqueue_queue() -> Iterator["LocalQueue"]:  # noqa: UP037 - pytest reads the signature of a fixture
     """An empty queue for one test, with a clock that the test can advance."""
     with ExitStack() as stack:
         try:

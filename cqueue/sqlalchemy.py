@@ -1,7 +1,5 @@
 """The tables that cqueue needs in the database of an application that uses SQLAlchemy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cqueue.client.extras import explain_old

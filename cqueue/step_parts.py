@@ -4,8 +4,6 @@ The suffixes are a stored format, so none of them may change. `make contract` co
 Node.js package and to the dashboard. The simulator's model has its own literals, because it checks the core.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, Literal
 

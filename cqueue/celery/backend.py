@@ -5,8 +5,6 @@ that finds the set complete claims the chord, and sends the body. If its worker 
 next worker sends the body again, with the same unique key.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

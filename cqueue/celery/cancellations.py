@@ -5,8 +5,6 @@ program searches only while the totals of a queue differ from that checkpoint. W
 programs only the queues of their configuration.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -4,8 +4,6 @@ A task either begins or is given back, which is decided under one lock, so a tas
 thread may call the methods, except for `receive`.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

@@ -5,8 +5,6 @@ with the chord's body. An erasure of such a job makes the record ready (`web/rou
 and fails the body.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Iterator

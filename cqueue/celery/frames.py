@@ -1,7 +1,5 @@
 """What a Celery worker and its lease holder send each other, as one line of JSON each. Leases are numbered."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

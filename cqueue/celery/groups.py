@@ -4,8 +4,6 @@ The call of a group returns only when the nodes have all its tasks, and raises i
 their order, and none is sent after an earlier task has failed to be sent.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

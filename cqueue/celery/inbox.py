@@ -1,7 +1,5 @@
 """The messages of a connection that wait for the thread which drains it, and the sockets on which more arrive."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 from collections import deque

@@ -5,8 +5,6 @@ of text stays text, and the payload begins with Celery's short descriptions of t
 may correct those, which a worker notices because the headers have the original descriptions.
 """
 
-from __future__ import annotations
-
 import ast
 import base64
 from contextvars import ContextVar

@@ -12,8 +12,6 @@ A broker learns only of acknowledgements, which come before the task has run, or
     lost its process, and Celery requeues it        fails the attempt, so that a task cannot crash workers for ever
 """
 
-from __future__ import annotations
-
 import re
 import traceback
 from functools import cache

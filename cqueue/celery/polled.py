@@ -4,8 +4,6 @@ As with Redis, a message that is not acknowledged returns when its channel close
 `visibility_timeout`.
 """
 
-from __future__ import annotations
-
 import atexit
 import math
 import os

@@ -1,7 +1,5 @@
 """How a program reads and waits for results: it polls, and reads the tasks of a group together."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The nodes and options of a connection, from its URL and from Celery's transport options."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Annotated, Any, Final, Literal

@@ -7,8 +7,6 @@ They are jobs that expire, in two queues whose names end in `.transient`, so tha
 - A reply has the name of Celery's queue for it as its type. The process that waits for the reply dequeues it.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import threading

@@ -3,8 +3,6 @@
 An outage never breaks a connection, because Celery would then drop or cancel the tasks that it has.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from functools import cache, partial

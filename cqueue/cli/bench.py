@@ -1,7 +1,5 @@
 """`cqueue bench`: measures rates and latencies of the job lifecycle with the Python client, in a temporary queue."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Importing this module replaces click's script for bash.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Any, Final

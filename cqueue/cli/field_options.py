@@ -1,7 +1,5 @@
 """Builds command-line options from the types and docstrings of the fields of the client's `TypedDict` classes."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

@@ -1,7 +1,5 @@
 """`cqueue keys`, and what `pause`, `resume` and `configure` do with `--limit-key`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final

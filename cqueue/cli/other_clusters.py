@@ -1,7 +1,5 @@
 """Says which commands cover only one of several clusters, and words the note that names the other clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The asyncio client: `AsyncClient`, its enqueue batching, and `AsyncStream`. Event loops may share a client."""
 
-from __future__ import annotations
-
 import asyncio
 from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine

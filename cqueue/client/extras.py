@@ -4,8 +4,6 @@ A version below the lowest is refused only where cqueue cannot work with it, so 
 installed, and may use the features that work with it. The extras are declared in packages/client/pyproject.toml.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The blocking client: `Client`, its enqueue batching, and `Stream`. Threads may share a client or a stream."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@
 Django is imported when a name of this package is first used.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

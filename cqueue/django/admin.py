@@ -1,7 +1,5 @@
 """The list of tasks in Django's admin. It shows the jobs of one queue at a time; the page at /ui can do more."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

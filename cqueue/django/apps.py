@@ -1,7 +1,5 @@
 """The Django app, which brings `manage.py cqueue_worker` and the tables of the outbox."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from importlib import import_module
 from types import ModuleType

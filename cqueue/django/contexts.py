@@ -1,7 +1,5 @@
 """`job_context()`: the context of the running Django task, also in the threads that the task starts."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

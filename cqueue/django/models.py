@@ -1,7 +1,5 @@
 """The tables of the outbox, which `cqueue.django.outbox` uses, and the table of transaction steps."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from django.db import models

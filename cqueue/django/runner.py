@@ -4,8 +4,6 @@ By default, a task that raises has failed for good, because Django has no retrie
 `cqueue.Retry`, or if its job was enqueued with the option `max_attempts`.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The type of a job is the path of its task, such as `shop.tasks.charge`. Its payl
 All three are optional, so schedules and programs in other languages can enqueue tasks, too.
 """
 
-from __future__ import annotations
-
 import re
 import traceback
 from collections.abc import Callable, Mapping, Sequence

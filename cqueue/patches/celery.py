@@ -1,7 +1,5 @@
 """Adds the hooks that Celery lacks for a broker and a result backend, and reads Celery's private state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

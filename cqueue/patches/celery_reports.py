@@ -3,8 +3,6 @@
 This module does not import Celery, because `_cqueue_kombu` calls it while Celery is being imported.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from functools import cache, partial

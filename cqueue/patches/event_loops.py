@@ -1,7 +1,5 @@
 """Changes the event loops that a worker has created, and reads the private state of asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container
 from concurrent.futures import Executor

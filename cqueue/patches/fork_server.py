@@ -3,8 +3,6 @@
 All these processes are children of the server, so the system cannot tell.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import cache
 from importlib import import_module

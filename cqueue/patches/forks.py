@@ -3,8 +3,6 @@
 No library is imported unless the program has imported it, and versions below cqueue's lowest have to work, too.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import logging

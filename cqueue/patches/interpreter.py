@@ -1,7 +1,5 @@
 """The private parts of Python's start and exit, for a worker that ends or restarts its process itself."""
 
-from __future__ import annotations
-
 import atexit
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Names the running job in log records. A filter would reach only one logger or handler."""
 
-from __future__ import annotations
-
 import logging
 from contextvars import ContextVar
 from functools import cache

@@ -3,8 +3,6 @@
 It also finds the process pools for which the exit need not wait, because their calls belong to abandoned attempts.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

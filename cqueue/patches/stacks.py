@@ -1,7 +1,5 @@
 """Reads the stacks of other threads."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the private state of Stripe's objects. Stripe may be missing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -1,7 +1,5 @@
 """Lets the further interpreters of a process import the application, as they can import the modules beside a script."""
 
-from __future__ import annotations
-
 from functools import cache, wraps
 from importlib import import_module
 from typing import Any

@@ -1,7 +1,5 @@
 """Passes context variables to the threads of a handler, and to its calls in pools that other jobs share."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

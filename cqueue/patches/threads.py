@@ -1,7 +1,5 @@
 """Records the threads that a program starts, for which the standard library has no hook."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

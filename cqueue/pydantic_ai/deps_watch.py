@@ -8,8 +8,6 @@ That proves nothing if such a tool has outlasted the durable call, because the t
 lost one, as with a counter. So the durable call then counts as the cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

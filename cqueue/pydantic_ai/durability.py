@@ -1,7 +1,5 @@
 """`CqueueDurability`: the capability that tells pydantic-ai about cqueue, and `runs` about each run and tool call."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from copy import copy
 from dataclasses import dataclass, replace

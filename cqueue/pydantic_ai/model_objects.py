@@ -4,8 +4,6 @@ pydantic-ai rejects such an object, because other engines run a step in another 
 capability resolves. No job stores these ids, so they only have to hold within this process.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 from weakref import WeakValueDictionary
 

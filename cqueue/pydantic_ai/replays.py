@@ -4,8 +4,6 @@ The parts of a run lie between its model requests. A part is closed once the nex
 the model or the task has then seen the outcome of that part.
 """
 
-from __future__ import annotations
-
 from typing import Final, NoReturn
 
 from cqueue.pydantic_ai.runs import Run, steps_of_job

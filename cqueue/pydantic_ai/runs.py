@@ -5,8 +5,6 @@ these names, so they must never change. They depend neither on the names that py
 the ids that a provider gives its tool calls.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -10,8 +10,6 @@ A run that continues after a wait or a retry has one span for each part, and eac
 in `gen_ai.aggregated_usage.*`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any

@@ -8,8 +8,6 @@
 docs/frameworks/transactions.md is the guide.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.errors import Unusable

@@ -1,7 +1,5 @@
 """What a relay needs from a database, and the SQL that all databases share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol

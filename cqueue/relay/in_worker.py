@@ -1,7 +1,5 @@
 """Runs the relay inside a worker, over the database library of the application."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -4,8 +4,6 @@ A scrape counts the rows over a connection of its own, so the figures stay true 
 If the database does not answer, or hides its rows, the response has only `READABLE`, with the value 0.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import closing, suppress
 from threading import Lock, Thread

@@ -17,8 +17,6 @@ A database that goes back in time, by a failover or a restore, gives the ids in 
 has a digest of its rows, and rows that do not match the digest are sent again instead of deleted.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """An outbox in PostgreSQL. Django's outbox shares the functions of this module."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext

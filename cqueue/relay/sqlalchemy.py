@@ -3,8 +3,6 @@
 With an `async` driver, the relay runs in a greenlet of SQLAlchemy, on an event loop of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Callable, Iterator, Sequence

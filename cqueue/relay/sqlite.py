@@ -1,7 +1,5 @@
 """An outbox in an SQLite file."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

@@ -4,8 +4,6 @@ It runs the replica and the HTTP routes of `cqueue serve`, in two threads instea
 directly, or through the program `cqueue-test-node` if the server is installed in another environment.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import socket

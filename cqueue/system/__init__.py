@@ -23,8 +23,6 @@ reference of Win32 and of the C runtime. Other Unix systems, such as FreeBSD, ar
 Code that only Unix runs, such as that of a node, uses what Linux and macOS have in common directly.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

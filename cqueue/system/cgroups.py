@@ -3,8 +3,6 @@
 Sources: the kernel's admin-guide/cgroup-v2; for version 1, scheduler/sched-bwc and admin-guide/cgroup-v1/memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache

@@ -3,8 +3,6 @@
 freezegun replaces `time.monotonic` and `datetime` in every module, and may be active while cqueue is imported.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

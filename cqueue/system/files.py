@@ -1,7 +1,5 @@
 """File operations that differ between Linux, macOS and Windows: syncs, locks, shared files and descriptors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -3,8 +3,6 @@
 An example is gevent's `patch_all(select=False)`. In such a program, a wait in `select` would stop all green threads.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import time

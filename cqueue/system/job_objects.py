@@ -7,8 +7,6 @@ gets no time to clean up. A process that a command starts before the worker has 
 Source: Microsoft, Job Objects and `JOBOBJECT_EXTENDED_LIMIT_INFORMATION`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from collections.abc import Callable, Iterator

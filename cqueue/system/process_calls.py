@@ -3,8 +3,6 @@
 The lease keeper of every worker loads this module, so slow imports wait until they are needed.
 """
 
-from __future__ import annotations
-
 import _thread
 import os
 import signal

@@ -1,7 +1,5 @@
 """Refuses what a script must not repeat when `multiprocessing` imports it again, in each new process of a pool."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 from collections.abc import Iterable, Mapping

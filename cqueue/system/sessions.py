@@ -5,8 +5,6 @@ children into separate groups. A process that started its own session, as daemon
 on macOS, only the process group can be found.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import signal

@@ -1,7 +1,5 @@
 """Reads the signatures of a program's functions and classes, even if an annotation cannot be resolved yet."""
 
-from __future__ import annotations
-
 import inspect
 from annotationlib import Format
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Socket operations that differ between Linux, macOS and Windows."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

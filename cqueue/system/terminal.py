@@ -1,7 +1,5 @@
 """Handling of terminals and the standard streams that differs between Linux, macOS and Windows."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

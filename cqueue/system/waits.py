@@ -3,8 +3,6 @@
 Programs are found only on Linux, like those of `cqueue.system.programs`.
 """
 
-from __future__ import annotations
-
 import dis
 import os
 import subprocess

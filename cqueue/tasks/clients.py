@@ -1,7 +1,5 @@
 """`Clients`: the connection of an app to the queue, and the clients that its tasks use."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from cqueue.client.async_client import AsyncClient

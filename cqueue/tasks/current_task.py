@@ -1,7 +1,5 @@
 """Knows whether the calling code runs as a task. Calls and handles ask here, because `TaskContext` depends on them."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Any, Final
 

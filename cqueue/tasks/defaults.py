@@ -1,7 +1,5 @@
 """`Defaults`: makes the options of a task hold for a job whose producer did not know them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from concurrent.futures import Future

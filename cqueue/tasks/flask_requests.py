@@ -1,7 +1,5 @@
 """Knows whether Flask's current request has failed. Flask closes sessions only after it has handled the exception."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ The new calls of such a task wait for the commit of the inherited transaction, u
 uncommitted changes. If the task commits first, all of its calls are sent, including those that were waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress

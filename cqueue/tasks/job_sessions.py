@@ -3,8 +3,6 @@
 The usual scopes do not fit a worker: a thread runs many jobs, and an `async` step runs in an asyncio task of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -4,8 +4,6 @@ A request that got no response may still have arrived. To avoid duplicates, that
 of its calls are sent or dropped together.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import threading

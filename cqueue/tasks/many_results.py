@@ -8,8 +8,6 @@ packages/javascript/src/client/requests/results.ts has the same rules.
 
 # ruff: noqa: SLF001 - these members of handles and apps are hidden only from users
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Generator, Iterable, Sequence
 from typing import Any, Final, NamedTuple

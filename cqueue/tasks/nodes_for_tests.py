@@ -4,8 +4,6 @@ The server pins gunicorn and needs recent versions of other libraries, which an 
 not a part of `cqueue.testing`, because an app starts such a node by itself under Django's test runner.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import os

@@ -1,7 +1,5 @@
 """Finds the job that a relay has made of a call in the outbox. The job carries a random tag for that purpose."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from secrets import token_urlsafe
 from typing import Final

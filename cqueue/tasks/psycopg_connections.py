@@ -1,7 +1,5 @@
 """Writes calls into the outbox through a plain connection of psycopg, whose commits cannot be observed."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Tells a new version of a function, as from a notebook's cell or a reloaded module, from a second function."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import linecache

@@ -4,8 +4,6 @@ The workers of a named app have that name in their consumer name, which the node
 search misses unnamed apps, workers with `--consumer`, and workers that start at the same moment.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final

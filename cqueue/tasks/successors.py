@@ -3,8 +3,6 @@
 A concluding job passes its unread messages to its successor, and no longer has them itself.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final, NamedTuple
 

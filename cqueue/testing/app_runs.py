@@ -1,7 +1,5 @@
 """Runs the worker of an app in a test queue, in all the queues that have calls of that app."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container
 

@@ -4,8 +4,6 @@
 several tasks fail, the first exception is raised.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

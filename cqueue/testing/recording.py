@@ -1,7 +1,5 @@
 """A job context with which a test calls a task or a handler directly, without a queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextvars import Token

@@ -1,7 +1,5 @@
 """The `host:port` format of node addresses, and the variable that lists nodes. Shared by the client and the server."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds a step of a cron expression that is valid, but almost surely a mistake, such as the hours of `0 */48 * * *`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _FIELDS: Final = (("minutes", 60), ("hours", 24), ("days", 31), ("months", 12), ("days", 7))

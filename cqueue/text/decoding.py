@@ -4,8 +4,6 @@ Errors name the cause, such as another encoding or a comment in JSON. The cause 
 failed. This module handles bytes; it does not know files or HTTP.
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 import tomllib

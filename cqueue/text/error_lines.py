@@ -8,8 +8,6 @@ characters count as letters, because versions of Python disagree on which are le
 format of the log (`log_entry.FORMAT`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Formats values for people, and escapes untrusted text, so that it cannot move the cursor or change colours."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

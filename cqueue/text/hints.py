@@ -4,8 +4,6 @@ These tables serve the HTTP API, Python and the commands. `make contract` copies
 Names are compared by their letters, so `max_attempts`, `maxAttempts` and `--max-attempts` are one name.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping

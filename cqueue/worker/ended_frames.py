@@ -7,8 +7,6 @@ these frames. The tracebacks stay whole, for any code that keeps the exceptions.
 Logs, Sentry and middleware get the exception before that, with its variables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
 from traceback import walk_tb

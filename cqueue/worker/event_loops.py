@@ -1,7 +1,5 @@
 """Makes the event loops of a worker, whose timers run even if a test has frozen the time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

@@ -3,8 +3,6 @@
 cqueue never imports Sentry. It uses the module only if the program has imported it and called `sentry_sdk.init`.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

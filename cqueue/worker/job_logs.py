@@ -1,7 +1,5 @@
 """Makes the output of handlers usable: their log records name the job, and `print` arrives by the line."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The options that `cqueue worker` and `manage.py cqueue_worker` share. Each command adds a few of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 

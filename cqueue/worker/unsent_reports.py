@@ -1,7 +1,5 @@
 """`UnsentReports`: the progress, log lines and slow steps of a job, until the engine's thread sends them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final

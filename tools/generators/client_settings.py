@@ -14,8 +14,6 @@ from cqueue.server.web.schemas.queues import SETTINGS, SettingsAnswer
 CLIENT: Final = Path(__file__).parents[2] / "cqueue" / "client"
 _HEAD: Final = '''"""The settings of a queue. `make contract` writes this module from the server's table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal, TypedDict
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from importlib import import_module
 from inspect import Parameter
 from pathlib import Path
-from typing import Any, Final, get_overloads, is_typeddict
+from typing import Any, Final, Unpack, get_args, get_origin, get_overloads, is_typeddict
 
 from msgspec import Struct
 
@@ -82,9 +82,8 @@ def parameters_of(function: Any) -> Iterator[str]:
         if each.kind is Parameter.VAR_POSITIONAL:
             yield "*"
         elif each.kind is Parameter.VAR_KEYWORD:
-            options = re.fullmatch(r"Unpack\[(\w+)\]", str(each.annotation))
-            known = options and getattr(inspect.getmodule(inspect.unwrap(function)), options[1], None)
-            yield from words_of(known) or ["**"]
+            options = get_args(each.annotation)[0] if get_origin(each.annotation) is Unpack else None
+            yield from words_of(options) or ["**"]
         else:
             yield from [name] * bool(name) + [f"{at}:{name}"] * (each.kind is not Parameter.KEYWORD_ONLY)
             yield from [f"{name or at}!"] * (each.default is Parameter.empty)

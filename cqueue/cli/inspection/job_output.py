@@ -1,7 +1,5 @@
 """`cqueue output`: prints the output of a job as it is written."""
 
-from __future__ import annotations
-
 import click
 import msgspec
 

@@ -1,7 +1,5 @@
 """Commands that read jobs: `cqueue show`, `log`, `list`, `explain`, `graph`, `stats` and `events`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from datetime import UTC

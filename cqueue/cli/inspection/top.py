@@ -4,8 +4,6 @@ It only reads. Rates are computed here, from the change of the totals between tw
 import, so it is imported only when something is drawn.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import time

@@ -4,8 +4,6 @@
 changes, with the ordinary requests. `settings_file` owns the format.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """For `cqueue erase`: finds the later tasks of Celery workflows, which are no jobs yet, but a part of a payload."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """`cqueue erase`: deletes jobs with all that derives from them, also from the files of all members."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Container
 from itertools import islice

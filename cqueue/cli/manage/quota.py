@@ -1,7 +1,5 @@
 """Commands about quotas: `cqueue quota set`, `list` and `delete`."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final

@@ -5,8 +5,6 @@ Two keys exist only in the file: `push_secret_env` names the environment variabl
 has a payload that TOML cannot express, such as one with `null`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

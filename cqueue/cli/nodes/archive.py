@@ -1,7 +1,5 @@
 """The parts of `cqueue backup`, `restore` and `inspect` that read folders and directories, and need the server."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

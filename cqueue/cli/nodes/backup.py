@@ -1,7 +1,5 @@
 """Backups: `cqueue backup` makes a backup file or folder, and `restore` and `inspect` read one without a node."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """`cqueue cluster`: status, membership, leadership, comparison of states, and recovery from the loss of a majority."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

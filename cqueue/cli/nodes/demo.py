@@ -4,8 +4,6 @@ The shop is an ordinary application. It has plain tasks, a workflow with steps, 
 one task that keeps failing. Its queues begin with `demo`, so that it takes no jobs from the user.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import random

@@ -1,7 +1,5 @@
 """The commands `cqueue dev` and `cqueue dev clock`. `cqueue.cli.nodes.dev_cluster` runs the cluster."""
 
-from __future__ import annotations
-
 import re
 import sys
 from typing import Final

@@ -5,8 +5,6 @@ dies. The demo runs in another child; its counts stay on the last line. A single
 output, signals and commands for the clock.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import re

@@ -1,7 +1,5 @@
 """`cqueue tls`: creates a certificate authority and certificates for development."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

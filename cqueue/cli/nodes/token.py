@@ -3,8 +3,6 @@
 A new token is printed to stdout once and stored nowhere; messages go to stderr.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`cqueue enqueue`: adds jobs from arguments; `cqueue.cli.producers.enqueue_file` adds those of a file."""
 
-from __future__ import annotations
-
 import sys
 from codecs import lookup
 from pathlib import Path

@@ -13,8 +13,6 @@ The file is sent in order, in parts of up to 10,000 lines or 1 MB. Each part is 
 waits while the nodes' memory for idempotency keys is full.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import sys

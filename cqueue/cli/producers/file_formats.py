@@ -4,8 +4,6 @@ Files are read in chunks. The module `tables` turns the rows of tables into jobs
 names the option that decides it.
 """
 
-from __future__ import annotations
-
 import codecs
 import csv
 import json

@@ -1,7 +1,5 @@
 """`cqueue schedule`: manages schedules, which enqueue jobs at fixed times."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import click

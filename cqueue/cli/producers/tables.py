@@ -4,8 +4,6 @@ A column named exactly like a field of a job sets that field; other columns beco
 input is refused, with the column name or option that resolves it. `cqueue.cli.producers.file_formats` reads the rows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from datetime import datetime

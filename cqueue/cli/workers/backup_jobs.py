@@ -1,7 +1,5 @@
 """`BackupJobs`: reads the jobs in a backup for `cqueue check --backup`, in the form in which a node would send them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

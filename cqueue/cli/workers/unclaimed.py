@@ -1,7 +1,5 @@
 """For `cqueue check`: finds the schedules and queues that are stored, and that the code does not claim."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence

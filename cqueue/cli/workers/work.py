@@ -1,7 +1,5 @@
 """`cqueue work`: runs a program for each job. Turns the options into a `cqueue.worker.Worker`."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ Calls that concern one particular node, `POST /cluster/bootstrap` and `GET /clus
 with several addresses cannot know which node handles a request. The command line has both.
 """
 
-from __future__ import annotations
-
 from cqueue.client.models import Cluster, Members, Verdict
 from cqueue.client.requests.request import Request, RetryMode, Seconds, path, reader, seconds_of, without_none
 from cqueue.client.values.values import encode

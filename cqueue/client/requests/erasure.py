@@ -1,7 +1,5 @@
 """Requests that erase jobs with all that derives from them, and that wait for the members; see `Erased`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, Any, Final, Unpack
 

@@ -3,8 +3,6 @@
 `worker/hooks/tag_inheritance.py` sets the tags, and `worker/engine/pool_calls.py` the check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Final, cast

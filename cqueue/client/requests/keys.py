@@ -1,7 +1,5 @@
 """Builds the requests about the limit keys and fairness keys of a queue. They become methods of the clients."""
 
-from __future__ import annotations
-
 from typing import Unpack
 
 from cqueue.client.models import KeyOverride, Keys

@@ -1,7 +1,5 @@
 """The request that sends a message to a workflow. docs/workflows/signals.md is the guide."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Requests that download no steps. A proxy may drop the preference, so each reader also takes a whole job."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 from urllib.parse import quote
 

@@ -6,8 +6,6 @@ The call also gets an explicit scope, because a debounce may share its key with 
 packages/javascript/src/client/requests/own-keys.ts has the same rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, Final, cast

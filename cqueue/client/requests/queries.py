@@ -4,8 +4,6 @@ Reads are linearizable unless `consistency="stale"` is given. `min_index` is the
 (`Client.index`): the result is at least as new.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Builds the request that reads the results of many jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

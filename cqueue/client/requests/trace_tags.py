@@ -1,7 +1,5 @@
 """Adds the tags of a trace to new jobs, where these tags fit. `cqueue.otel` makes the tags."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ An attempt includes its handshakes here. If the event loop were handed a connect
 the socket's descriptor twice when the call is cancelled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

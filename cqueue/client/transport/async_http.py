@@ -4,8 +4,6 @@ A transport belongs to one event loop, but a client may be used in several: in e
 several threads, or module-wide under pytest-asyncio. So each loop has its own pool, which ends with the loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -13,8 +13,6 @@ wait:
 When the sending call gives up or is interrupted, the next call continues with the same request and idempotency key.
 """
 
-from __future__ import annotations
-
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 

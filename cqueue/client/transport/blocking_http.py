@@ -8,8 +8,6 @@ The sockets have no time limits of their own. Their `TimeoutError` would look li
 signal handler, which may happen just after a socket has taken or delivered data.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import time

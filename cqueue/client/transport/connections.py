@@ -10,8 +10,6 @@ if it accepted a connection and then hung, as a frozen node does.
 A host name may end with a dot, even with TLS. Each process loads the system's CA certificates once.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 import time

@@ -1,7 +1,5 @@
 """The header `Dequeue-Key`, by which a node releases the jobs of responses that have not arrived."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Final
 

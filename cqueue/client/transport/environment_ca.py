@@ -3,8 +3,6 @@
 The addresses decide, because the processes of a worker pass the addresses from that variable to their clients.
 """
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Turns error responses into exceptions, and names the error codes on which clients act."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

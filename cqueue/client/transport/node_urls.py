@@ -1,7 +1,5 @@
 """Checks the addresses that a client is given, and turns them into URLs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 from urllib.parse import urlsplit

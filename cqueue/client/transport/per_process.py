@@ -5,8 +5,6 @@ would send the same idempotency keys. So such state is looked up by the process 
 for forks would not do, because servers such as uWSGI fork without running them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

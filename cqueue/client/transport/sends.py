@@ -1,7 +1,5 @@
 """What the retry policy and the transports pass to each other: a `Send`, and its `SendOutcome`. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, Literal, NamedTuple, Protocol
 

@@ -7,8 +7,6 @@ All clients of a process share the idle sessions, because many programs create a
 the sessions of its callers apart, and does not mind gaps in their numbers.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

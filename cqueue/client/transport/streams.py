@@ -5,8 +5,6 @@ connection is lost, open requests are retried on the next one by the rules of `c
 docs/reference/api/events.md has both protocols.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@
 httptools, which wraps the parser of Node.js, is imported with the first connection.
 """
 
-from __future__ import annotations
-
 import zlib
 from base64 import b64encode
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ A pool of a fixed size would be full of hanging uploads, and a thread for each c
 calls of one iteration of the event loop, a *burst*, share a thread, and get more threads only while calls have to wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

@@ -4,8 +4,6 @@ msgspec stores its description of a class in that class before the description i
 with the class at that moment, the process crashes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from threading import RLock
 from typing import Any, Final

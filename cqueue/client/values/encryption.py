@@ -6,8 +6,6 @@ The nonce is the HMAC of the value's place and the plain value under a second ke
 equal values in the same place give equal bytes. packages/javascript/src/client/values/encryption.ts has the same rules.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Finds the fields of stored JSON that its conversion to a type has dropped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
 from typing import Any

@@ -4,8 +4,6 @@ What a client's `enqueue` and `send` return is stored in the same way, so that a
 The form is that of `model_classes`, so every reader of that form brings these values back.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from cqueue.client.values.model_classes import CLASS_KEY, class_in_module, is_model, name_of, with_class

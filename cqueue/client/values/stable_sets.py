@@ -4,8 +4,6 @@ The order of a plain set follows the hashes of its items, and each process hashe
 another value stays as it is, because the constructor of that value may have kept a reference to it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from itertools import chain

@@ -1,7 +1,5 @@
 """Gives the fields of SQLModel's table classes their types. These classes, unlike other models, validate no JSON."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Creates the outbox table, in which tasks wait to be moved to the queue, and the table of the relay's progress."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from django.db import migrations, models

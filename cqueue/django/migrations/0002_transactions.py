@@ -1,7 +1,5 @@
 """Creates the table in which transaction steps record their results, and lets plain SQL insert into the outbox."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.db import migrations, models

@@ -4,8 +4,6 @@ It is an ordinary client, which never applies an entry and holds no state but th
 node's log has the very entry with which the folder ends. Otherwise it begins a new chain, and records the cause.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """The checklist of a restore: replays what its source knows from after the moment, and says what is to be repeated."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Finds the erasures that a backup folder knows of after a moment, because restores and exports have their jobs."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from cqueue.server.archive.folder import DamagedFile, Folder, time_after

@@ -1,7 +1,5 @@
 """Writes the jobs of a backup as JSON lines: the finished jobs of a period, or the jobs of a moment as new jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 

@@ -12,8 +12,6 @@ The numbers of a folder are consecutive. A copy may also have the files of a lat
 The content of a log is a series of `Block`, and the content of a snapshot is a backup file in pieces.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 import zlib

@@ -3,8 +3,6 @@
 A restore may have no more memory than the node had, so this check holds only one state at a time.
 """
 
-from __future__ import annotations
-
 import gc
 import mmap
 import tempfile

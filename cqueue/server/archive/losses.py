@@ -1,7 +1,5 @@
 """Finds the jobs that a cluster has lost since a moment, and decides which of them can be added again as new jobs."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from bisect import bisect_left

@@ -4,8 +4,6 @@ A message belongs to a unique key. If a restored job had passed its key on, the 
 messages of those successors count for the restored job.
 """
 
-from __future__ import annotations
-
 from cqueue.server.core.lifecycle.mailbox import sent_name
 from cqueue.server.core.lifecycle.steps import steps_of
 from cqueue.server.core.state.state import State

@@ -1,7 +1,5 @@
 """Rebuilds the state of a cluster at a moment from a folder or a data directory, and adjusts it for a restore."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress

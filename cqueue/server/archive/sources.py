@@ -4,8 +4,6 @@ Sources have one history if they come from the same log. Among these, Raft's rul
 term, and then the highest index (Raft 5.4.1). Only an operator can choose between different histories.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """How much is used of each limit of the cluster at which requests are refused, for metrics and `GET /status`."""
 
-from __future__ import annotations
-
 from cqueue.server.core.handlers.idempotency import weight_max
 from cqueue.server.core.state_machine import StateMachine
 from cqueue.server.core.types import constants

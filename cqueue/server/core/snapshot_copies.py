@@ -4,8 +4,6 @@ That process copies the page of each object that it refers to; see `memory.share
 for CPython on x86-64, which a test measures. They are no part of the log format, and decide nothing in the state.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from cqueue.server.core.handlers.idempotency import IdempotencyStore

@@ -6,8 +6,6 @@ A snapshot is one msgpack array, but is written and read a few thousand jobs at 
 copy of the state in memory.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Collection, Iterator

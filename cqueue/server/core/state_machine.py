@@ -7,8 +7,6 @@ refusal is a return value.
 Results refer to live jobs: encode them before the next `apply`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from typing import Any, Final, get_args

@@ -3,8 +3,6 @@
 It handles X.509, not TLS. Its library loads slowly, so import this module only when TLS is used.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta

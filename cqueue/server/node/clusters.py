@@ -11,8 +11,6 @@ New jobs go to the cluster of their queue. Other clusters may still hold older j
 `web.clusters.queues`. A job's id begins with the number of its cluster (`core.types.id_ranges`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from hashlib import sha256

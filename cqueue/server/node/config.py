@@ -5,8 +5,6 @@ the TOML file (`raft_addr`) and the documentation. Flags override the environmen
 overrides the default.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ The slots depend only on the rule, never on the start of the search. Daylight sa
 slots in a skipped hour run at its end, and slots at a fixed time run once in a repeated hour.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 Each process announces the credentials that it has loaded, once a second, through the node's vitals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from math import inf

@@ -58,8 +58,6 @@ worker sends the dequeue again with it. So a worker always knows which requests 
 Both ends are processes of one node, started together, so the protocol has no version.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Annotated, Final, Literal

@@ -4,8 +4,6 @@ While stderr is a full pipe or socket, lines are dropped and counted. Errors and
 `cqueue.server.node.vitals`, from where the status reports them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import stat

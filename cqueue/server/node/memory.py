@@ -1,7 +1,5 @@
 """Measures how much memory a process of a node may use, and how much of that is free."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Iterator

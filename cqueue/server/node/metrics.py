@@ -6,8 +6,6 @@ all others share the label `OTHER`. Labels never contain job ids or consumer nam
 format is in `cqueue.server.web.routes.metrics`; docs/reference/metrics.md explains the metrics to operators.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
 from typing import Final, Literal

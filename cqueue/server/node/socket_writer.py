@@ -1,7 +1,5 @@
 """Buffers output for a non-blocking socket whose peer may read slowly, without copying the unsent rest of a write."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -5,8 +5,6 @@ node without a data directory, or with a full disk, keeps the rest in memory, to
 Source: docs/contributing/adr/0022-data-in-transit.md.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

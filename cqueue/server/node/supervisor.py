@@ -10,8 +10,6 @@ serves no requests. If the replica or the web master dies, the node stops; the m
 processes end with the supervisor, even if it is killed.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import os

@@ -3,8 +3,6 @@
 `cqueue.server.node.certificates` checks the content of the files. Errors name the setting and the file.
 """
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@ The records are in shared memory, because a process that hangs or keeps dying ca
 which such a process could hold: if two processes write at once, one occurrence of an error may go uncounted.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 import time

@@ -3,8 +3,6 @@
 The logic of consensus and of the replica reads the time from a `Clock`, so the simulator and tests can pass their own.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from statistics import median_low

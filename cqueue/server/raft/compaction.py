@@ -1,7 +1,5 @@
 """Keeps the log short: takes snapshots of the state, and drops the entries that they cover."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

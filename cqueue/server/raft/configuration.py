@@ -20,8 +20,6 @@ Sources: Raft (Ongaro 2014) 4, which assumes stable storage (3.8); Viewstamped R
 Cowling 2012) 4.3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
 from hashlib import blake2b

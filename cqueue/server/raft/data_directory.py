@@ -4,8 +4,6 @@ Files are created for the node's user alone, since they hold payloads and secret
 a moment in which other users could open them.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

@@ -3,8 +3,6 @@
 Overrides PySyncObj where it could elect two leaders in one term, or depose a healthy leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from math import inf
 from typing import Final, cast

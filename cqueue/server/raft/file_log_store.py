@@ -12,8 +12,6 @@ A failed sync ends the node, because a later one would succeed without the lost 
 each segment by a copy, unless a sync has confirmed all of it, and syncs the copies before the node relies on them.
 """
 
-from __future__ import annotations
-
 import errno
 import shutil
 import sys

@@ -8,8 +8,6 @@ A node whose cluster lost acknowledged entries in a power failure, which `--fsyn
 hold entries that the cluster has replaced since. It rejoins in the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

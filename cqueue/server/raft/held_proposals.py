@@ -4,8 +4,6 @@ A proposer gives each proposal a *ticket*, a number that is unique to one sendin
 in the leader's log, or if it waits there for the end of a silence (`cqueue.server.raft.outages`).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from typing import Final, NamedTuple
 

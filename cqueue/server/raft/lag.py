@@ -4,8 +4,6 @@ Under load, a healthy follower often lacks the very last committed entries. So t
 as a goal, measures the time until it has applied that entry, and then notes the next goal.
 """
 
-from __future__ import annotations
-
 
 class Lag:
     """The lag is short if the last goal was reached within `lag_s_max`, and the present goal is not overdue."""

@@ -7,8 +7,6 @@ snapshot that is ahead of its commit index, and changes its log and state only w
 stored and loaded (Raft 5).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ pickled, two of its changes can run at once, and it cannot remove the leader. He
 - the leader stays a member: to remove the leader, leadership is handed over first (3.10).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

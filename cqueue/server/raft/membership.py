@@ -16,8 +16,6 @@ because `raft.origins` refuses the nodes that need a lower one. The first leader
 does not wait either: it chooses the highest level that the connected members allow.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

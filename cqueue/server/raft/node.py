@@ -8,8 +8,6 @@ The event loop calls, in each iteration: `poll` (read from the connections), `be
 commit, apply, send) and `flush` (begin to write the log, and send the messages that wait for no write).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final

@@ -8,8 +8,6 @@ A node that needs a feature level below `LEVEL_MIN` is kept apart in the same wa
 Raft gets no other message of a node before that one.
 """
 
-from __future__ import annotations
-
 from operator import itemgetter
 from typing import Final, cast
 

@@ -7,8 +7,6 @@
   life do not end a silence, because they commit nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -6,8 +6,6 @@ call `super()` for what PySyncObj does correctly, and their comments say what it
 table. "Raft" with a number refers to a section of the dissertation (Ongaro 2014).
 """
 
-from __future__ import annotations
-
 import select
 import time
 from collections.abc import Callable

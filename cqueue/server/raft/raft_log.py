@@ -8,8 +8,6 @@ If the store has files, only the commands of the newest entries stay in memory. 
 follower lags far behind, and when the log is applied after a start.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from functools import partial
 from itertools import accumulate

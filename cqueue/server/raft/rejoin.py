@@ -4,8 +4,6 @@ The command only leaves a request in the data directory, which the node carries 
 works whether the node runs or not, and a node that is interrupted continues at the start after that.
 """
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

@@ -9,8 +9,6 @@ This module knows neither sockets nor time nor TLS. The handshake runs through `
 and `_on_proof`; `_open` decrypts the messages that follow.
 """
 
-from __future__ import annotations
-
 import hmac
 import struct
 from collections.abc import Container, Iterator

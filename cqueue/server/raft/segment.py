@@ -10,8 +10,6 @@ that is still zero. Otherwise the record is damaged. Everything before the *sync
 written, so a bad record there is always damage. If a segment *is followed*, a missing next segment is damage too.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import zlib

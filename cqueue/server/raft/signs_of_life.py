@@ -6,8 +6,6 @@ postpone a follower's election and keep a leader from stepping down. No vote, ac
 and they do not end an outage. A part of a slow message counts for longer, because a full link drops packets.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from cqueue.server.raft import messages

@@ -5,8 +5,6 @@ members try in turn. Each leader tells the other members who has been tried, and
 That member may have the slowest link, so a leader stays as long as its links keep up with the load.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

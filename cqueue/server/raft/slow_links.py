@@ -1,7 +1,5 @@
 """Measures the links on which messages take long to arrive. The status and the signs of life use this. Does no I/O."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from dataclasses import dataclass
 from typing import Final

@@ -16,8 +16,6 @@ name of its cluster's log there instead. All integers are big-endian. A truncate
 match, is refused as a whole, and the error names it.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

@@ -4,8 +4,6 @@ Such a version would treat a data directory without the SQLite file as new and e
 format number stays under that name, and the old version refuses to start on it.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import zlib

@@ -1,7 +1,5 @@
 """Reads the data directory of a stopped node without writing to it, so it may be read-only, or another user's."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@
 dies before that report, and the caller waits for ever.
 """
 
-from __future__ import annotations
-
 import weakref
 from _thread import start_new_thread
 from collections.abc import Callable

@@ -7,8 +7,6 @@ ties the proofs of the cluster secret to the two ends: with TLS alone, an attack
 could relay the proofs.
 """
 
-from __future__ import annotations
-
 import ssl
 from datetime import UTC, datetime
 from typing import Final

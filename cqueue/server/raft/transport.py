@@ -8,8 +8,6 @@ missing in between. Connections that are not authenticated get little memory, ti
 (docs/contributing/links.md).
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import os

@@ -1,7 +1,5 @@
 """Runs the writes of the journal in a thread, one at a time, so that the replica's loop does not wait for the disk."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Takes operators' orders to change the members or the leader, and passes them to the leader."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from typing import Final

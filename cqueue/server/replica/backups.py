@@ -4,8 +4,6 @@ A backup has the format of a snapshot, see raft/snapshots.py. The requesting pro
 file, and a forked child writes to it. If the requesting process dies, no file of the replica's is left behind.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from functools import partial

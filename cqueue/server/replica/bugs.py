@@ -3,8 +3,6 @@
 The message of an exception may quote a payload, so only its type and its place in the code are shown.
 """
 
-from __future__ import annotations
-
 import shlex
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Compares the whole state of all members at one log entry, for `cqueue cluster verify`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from hashlib import sha256

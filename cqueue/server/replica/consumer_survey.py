@@ -1,7 +1,5 @@
 """Asks all members which consumers wait for a job, for `GET /consumers`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

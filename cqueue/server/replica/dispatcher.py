@@ -5,8 +5,6 @@ workers may take some ahead. A plain dequeue counts as an idle worker, and gets 
 Each member divides the jobs by itself, and serves its own dequeues.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from heapq import heapify, heappop, heappush, merge

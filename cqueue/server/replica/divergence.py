@@ -8,8 +8,6 @@ compares the whole states, as `cqueue cluster verify` does. Members of different
 differently, so during an upgrade the numbers decide, except those in `RECOUNTED`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue import logs

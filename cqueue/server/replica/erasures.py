@@ -8,8 +8,6 @@ each rewrite for `REST_FACTOR` times as long as the rewrite took. A request to `
 that lags receives a snapshot instead of writing one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final

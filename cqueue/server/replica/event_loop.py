@@ -6,8 +6,6 @@ The end of a write wakes the loop like a message. Messages are read before timer
 stalled sees its leader's heartbeats before it considers an election.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import signal

@@ -4,8 +4,6 @@ Such a process shares the replica's pages until either of them writes to a page.
 be estimated. What the replica changes meanwhile cannot: a purge of all jobs, for example, would copy all of them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.forking import Child

@@ -1,7 +1,5 @@
 """Checks this node's disk, memory and clock several times a second, and keeps the limits in the log up to date."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterable

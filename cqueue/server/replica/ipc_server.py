@@ -5,8 +5,6 @@ and written together: when the last committed entry is applied, and at the end o
 is slow to read, large answers wait in the spool, and small ones pass them.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from contextlib import suppress

@@ -3,8 +3,6 @@
 They advance the time in the log. An idle cluster in which nothing is due logs nothing.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from math import inf
 from typing import Final

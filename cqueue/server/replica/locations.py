@@ -4,8 +4,6 @@ A worker brings the locations with a check-in, and its node passes them on to th
 log nor on any disk: a worker sends them again every 40 seconds.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final

@@ -5,8 +5,6 @@ that once a second. That progress is only in memory. The state records that ther
 so that the members also miss it after a restart or a restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

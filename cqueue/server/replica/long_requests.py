@@ -1,7 +1,5 @@
 """Passes the requests that span several iterations of the event loop to their handlers, and advances these."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from cqueue.server.replica.admin_commands import AdminCommands

@@ -4,8 +4,6 @@ Members send each other a report in each round, about once a second. Time limits
 frozen itself does not blame the other members. Consensus depends on none of this.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Collection
 from statistics import median_high, median_low

@@ -14,8 +14,6 @@ one member must not stop the cluster. Five rules follow:
   it in memory until the next snapshot, even if the jobs do not grow.
 """
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 from collections.abc import Callable

@@ -6,8 +6,6 @@ whichever node leads, and entries applied again after a restart are not counted.
 and are counted by the leader. So the sum over all nodes is correct. Nothing depends on these numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Describes this node for `GET /cluster` and `/readyz`, and words why it cannot serve requests."""
 
-from __future__ import annotations
-
 from cqueue.server.core.state_machine import StateMachine
 from cqueue.server.core.types.results import Finding
 from cqueue.server.node.ipc import (

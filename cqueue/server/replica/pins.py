@@ -4,8 +4,6 @@ The values are immutable, so a web process gets them as they were, however the j
 as it is. `cqueue.server.node.ipc` describes the protocol.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping, Sized
 from typing import Final

@@ -7,8 +7,6 @@ No request is proposed again after its time limit. Its batch is then withdrawn: 
 same number, so that the log applies either the batch or nothing.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from math import inf

@@ -9,8 +9,6 @@ replica has applied it. Queries wait for that commit too, and are answered from 
 Sources: docs/contributing/architecture.md; sessions: core.state.deduplication; reads: Raft (Ongaro 2014) 6.4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from copy import copy
 from functools import partial

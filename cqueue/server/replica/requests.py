@@ -1,7 +1,5 @@
 """Requests to the replica: decoding them, their time limits, and those that span several iterations."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping

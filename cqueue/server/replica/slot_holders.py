@@ -1,7 +1,5 @@
 """Finds the type and the keys of the jobs that hold the slots of busy workers, for `explain` and the status."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Long polls of web workers: for changes of jobs, and for the list of queues whose jobs this node pushes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Removes from a result the steps that its client does not need, before it is encoded. The state stays as it is."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cqueue.server.core.types.jobs import CONCLUDED, FINISHED, Job

@@ -4,8 +4,6 @@ The roster knows which jobs each worker takes. Other consumers, such as curl, ma
 have had a job within the last minute.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import islice
 from math import inf

@@ -3,8 +3,6 @@
 This module knows which request waits for what. The dispatcher selects the dequeues that try again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from functools import partial

@@ -7,8 +7,6 @@ process is stopped, so is the thread, and the replica counts as hung after `WAIT
 A log entry that does not end is logged much earlier, because no restart helps against that.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

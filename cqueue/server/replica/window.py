@@ -5,8 +5,6 @@ has used the links, and its repetition uses them again. Here a large request wai
 it up costs nothing, and small requests, such as the extensions of leases, pass it.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

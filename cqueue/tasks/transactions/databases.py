@@ -1,7 +1,5 @@
 """What a transaction step needs of the application's database library, and what it refuses in its function."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager

@@ -9,8 +9,6 @@ A step claims its row before its function runs. The row's lock makes a second wo
 A row without a result is a fence: a worker with an older lease must not commit once a newer one has got an error.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256

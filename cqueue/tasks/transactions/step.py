@@ -4,8 +4,6 @@ The handler gets an error of the step only once the database has shown that the 
 under this or an older lease. If the database cannot show that, the attempt fails, and no `except` block runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

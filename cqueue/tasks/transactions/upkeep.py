@@ -5,8 +5,6 @@ starts one when a step needs it, or when it finds records of its jobs, because a
 such tasks.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextvars import Context

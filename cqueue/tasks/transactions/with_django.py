@@ -1,7 +1,5 @@
 """Runs transaction steps in `atomic`, on one of Django's databases."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from inspect import isawaitable

@@ -3,8 +3,6 @@
 With an `AsyncEngine`, the step runs in a greenlet of SQLAlchemy, so it needs no second implementation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager

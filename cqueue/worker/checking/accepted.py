@@ -1,7 +1,5 @@
 """The findings that a check accepts by name. packages/javascript/src/worker/steps/accepted.ts has the same rules."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

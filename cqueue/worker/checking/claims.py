@@ -1,7 +1,5 @@
 """`Claims`: the queues, types and schedules that a worker's code takes care of."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ A batch fills one slot. If its jobs came one by one, `wait_s` would be over befo
   a free place, and asks for no free places until it gets other jobs again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ A job's last retry runs alone if its batch has raised, timed out or lost its lea
 and neither `Retry`, `Throttled` nor a returned exception splits a batch.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.text.error_lines import shortened

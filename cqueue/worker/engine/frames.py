@@ -5,8 +5,6 @@ line nor the group of that error. The handler's own stack comes first. Its *bran
 calls in thread pools that it has started, which include async steps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -4,8 +4,6 @@ The model is the outlier detection of Envoy: consecutive failures eject a host, 
 whether another worker runs the type well; see `check_ins`. packages/javascript has the same rules. Times are monotonic.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from typing import Final

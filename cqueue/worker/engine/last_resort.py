@@ -13,8 +13,6 @@ called `time.sleep` or waited for a program. A worker that forks releases other 
 blocked for `grace_s`.
 """
 
-from __future__ import annotations
-
 import dis
 import threading
 from collections.abc import Iterable, Sequence

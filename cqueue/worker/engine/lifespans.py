@@ -4,8 +4,6 @@ A plain (not `async`) lifespan runs in the thread that calls `Worker.run`, aroun
 in the event loop of the handlers, because a pool belongs to the loop in which it was made.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -11,8 +11,6 @@ While a handler holds the GIL, nothing here runs. So a location carries the time
 at which it has finally left the process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import takewhile

@@ -4,8 +4,6 @@ The worker samples its running jobs, so a quick job costs nothing here, and a ru
 packages/javascript has the same rules. Times are monotonic seconds.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from itertools import takewhile

@@ -3,8 +3,6 @@
 Own code is in the package of a handler, or lies outside the installed packages and the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

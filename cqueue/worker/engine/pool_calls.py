@@ -7,8 +7,6 @@ with a hung handler waits at most `grace_s` for the calls that finished jobs hav
 `pool_calls_dropped`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

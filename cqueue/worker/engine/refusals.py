@@ -9,8 +9,6 @@
 `make contract` copies both tables to the Node.js package, and a test compares the codes with those of the routes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, Literal
 

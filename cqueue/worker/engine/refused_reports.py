@@ -5,8 +5,6 @@ with the remedy as their reason, and so are all such jobs when the worker stops.
 A job whose new jobs cannot follow it into its cluster is parked at once: only then do the status and `explain` show it.
 """
 
-from __future__ import annotations
-
 from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

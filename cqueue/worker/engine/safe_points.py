@@ -5,8 +5,6 @@ exceptions. Both copies have the same lines. So the lines of all handlers are th
 Source: InternalDocs/exception_handling.md of CPython.
 """
 
-from __future__ import annotations
-
 import dis
 from collections import ChainMap
 from collections.abc import Iterator

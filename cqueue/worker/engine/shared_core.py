@@ -5,8 +5,6 @@ and a function that computes at first and then hangs gets no advice. Only Linux 
 The coroutines of a worker share one thread, so their CPU times cannot be told apart.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """`ThreadLoan`: lets a batch function run in the only thread of the plain handlers, between two of these handlers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future

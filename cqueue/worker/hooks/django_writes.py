@@ -3,8 +3,6 @@
 Like `databases`, this module also works with versions of Django below the lowest that cqueue supports.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Makes context managers of middleware functions, and lets an `async def` middleware run around a plain function."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent import futures

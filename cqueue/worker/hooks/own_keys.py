@@ -1,7 +1,5 @@
 """Tells the clients which unique keys the running handler has; `client/requests/own_keys.py` has the reason."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """`Child`: the memory through which a worker process and its parent inform each other. `pool` has the rules."""
 
-from __future__ import annotations
-
 import math
 import mmap
 import os

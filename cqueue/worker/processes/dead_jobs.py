@@ -3,8 +3,6 @@
 The lease keeper fails such jobs. Without preloading, it lacks the logging and the error tracker of the application.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

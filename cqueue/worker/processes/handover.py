@@ -3,8 +3,6 @@
 `cqueue.worker.engine.solo` says which jobs these are. Neither process waits for the other, because either may crash.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from typing import Final

@@ -4,8 +4,6 @@ A process is alive while the event loop of its engine runs. A handler that compu
 loop, so the lease keeper then gives the heartbeats. A worker that forks is alive while all of its processes are.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`HeldJobs`: the memory that a worker process shares with its lease keeper, and with its parent if it has one."""
 
-from __future__ import annotations
-
 import mmap
 import os
 from enum import IntEnum

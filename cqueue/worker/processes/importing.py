@@ -17,8 +17,6 @@ killed (`worker_process_stuck`). An exiting child gets `grace_s` plus `cleanup_s
 exit functions, and the warning `exit_waits_for_thread` names the thread.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import math

@@ -4,8 +4,6 @@ The old child stops as after SIGTERM before the new one starts. If a child fails
 the next one starts after the next change. A child is killed when the reloader ends, for whatever reason.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

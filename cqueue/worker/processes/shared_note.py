@@ -1,7 +1,5 @@
 """`SharedNote`: a few bytes that all processes of a worker can write, and that outlive each process."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from typing import Final

@@ -12,8 +12,6 @@ the worker is killed         the supervisor sends SIGTERM to its commands, then 
 the supervisor is killed     the worker sends SIGTERM to its commands, then SIGKILL, and ends
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

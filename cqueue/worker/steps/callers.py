@@ -4,8 +4,6 @@
 coroutine, so `complete` can run it without an event loop. A branch is one thread or task of a handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

@@ -1,7 +1,5 @@
 """`CheckRun`: the state of a handler that `cqueue check` only replays. A job that really runs has none."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

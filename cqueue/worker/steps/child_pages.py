@@ -1,7 +1,5 @@
 """The children of a job as a worker reads them, and the pages that a replay reads for several gathers at once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

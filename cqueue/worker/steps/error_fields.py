@@ -5,8 +5,6 @@ exceptions are in `_READERS` and `_PROPERTIES`, and those that the error's class
 class is taken from `type`: `isinstance` would evaluate a lazy object.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress

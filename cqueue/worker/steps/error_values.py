@@ -23,8 +23,6 @@ A worker that does not know one of these forms takes the whole attribute for mis
     {"attribute_dict": …, "content": …}       a dict whose items are its attributes
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -4,8 +4,6 @@ A branch that reads from a database has not called a step yet, so only this reco
 a job sleeps, the worker gives such a branch time. In doubt a branch counts as busy, which costs a second, but no work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

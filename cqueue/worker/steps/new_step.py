@@ -1,7 +1,5 @@
 """`NewStep`: what the handler's side passes to the engine's thread, which sends it to the queue."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

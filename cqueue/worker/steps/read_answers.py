@@ -3,8 +3,6 @@
 An answer that came before its wait is stored too early. A rewind and a job's successor need the place of the reading.
 """
 
-from __future__ import annotations
-
 from cqueue.client.job_fields import Step
 
 Reading = dict[str, str]

@@ -1,7 +1,5 @@
 """What `Steps` has to know of a step that also records its result outside of the job, as a transaction step does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple

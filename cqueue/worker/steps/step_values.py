@@ -1,7 +1,5 @@
 """`StepValues`: turns the results of steps into JSON, and stored values into the types that the handler asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from inspect import iscoroutine
 from typing import Any, Final, cast

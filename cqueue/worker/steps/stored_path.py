@@ -7,8 +7,6 @@ Work does not count if the code has declared it optional, or if a repair or a re
 rules once no other branch can reach the work. packages/javascript/src/worker/steps has the same rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Each constant is a guess about how fast a handler's branches are; DESIGN.md says
 packages/javascript/src/worker/steps/timing.ts has the constants of Node.js.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 POLL_S: Final = 0.02

@@ -3,8 +3,6 @@
 Outside of steps, the job is parked. Inside a step, it dies, because a parked job would repeat the step at each try.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NoReturn
 

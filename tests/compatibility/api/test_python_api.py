@@ -8,12 +8,22 @@ import re
 from importlib import import_module
 
 import pytest
+from msgspec import Struct
 
 import cqueue
 from cqueue import logs, models
 from cqueue.worker import runner
 from tools.generators.openapi import DOCS
-from tools.generators.python_api import MODULES, PUBLIC_MEMBERS, RELEASED, breaks, described, user_manual, words_of
+from tools.generators.python_api import (
+    MODULES,
+    PUBLIC_MEMBERS,
+    RELEASED,
+    WITH_FRAMEWORK,
+    breaks,
+    described,
+    user_manual,
+    words_of,
+)
 
 ANNOUNCED_BREAKS: list[str] = [
     "cqueue.App.__init__ has lost defaults",
@@ -53,6 +63,18 @@ def test_the_page_lists_exactly_the_public_names(module):
     assert sorted(listed) == sorted(import_module(module).__all__)
 
 
+@pytest.mark.parametrize("module", [module for module in MODULES if module not in WITH_FRAMEWORK])
+def test_each_public_callable_has_a_signature(module):
+    """`inspect.signature` evaluates annotations, so it raises if they name a class that only type checkers import."""
+    values = [getattr(import_module(module), name) for name in import_module(module).__all__]
+    classes = [value for value in values if isinstance(value, type)]
+    members = [member for kind in classes for member in inspect.getmembers(kind, inspect.isfunction)]
+    methods = [method for name, method in members if not re.match("_[a-z]", name)]
+    functions = [*filter(inspect.isfunction, values), *methods]
+    models = [kind for kind in classes if issubclass(kind, Struct)]
+    assert [inspect.signature(each) for each in (*functions, *models)]
+
+
 def test_each_listed_member_exists():
     assert {f"{kind}.{name}" for kind, names in PUBLIC_MEMBERS.items() for name in names} <= described().keys()
 
@@ -80,7 +102,7 @@ def test_every_model_that_a_client_returns_is_public():
     methods = inspect.getmembers(cqueue.Client, inspect.isfunction)
     returned = " ".join(str(inspect.signature(method).return_annotation) for _, method in methods)
     internal = vars(import_module("cqueue.client.models")).keys() - {*models.__all__, "Any", "AnyPage"}
-    assert internal & set(re.findall(r"\w+", returned)) == set()
+    assert internal & set(re.findall(r"\w+\b(?!\.)", returned)) == set()
 
 
 def test_the_documented_loggers_keep_their_names():

@@ -1,7 +1,5 @@
 """`manage.py cqueue_worker`: runs the tasks of a `cqueue.django.Backend`."""
 
-from __future__ import annotations
-
 import builtins
 import logging
 import os

@@ -13,8 +13,6 @@ sibling ends, and whatever becomes of the parent. An operation frees or adds onl
 which bounds the work.
 """
 
-from __future__ import annotations
-
 from cqueue.server.core.handlers.steps import redrive_children
 from cqueue.server.core.lifecycle.transitions import hold_back, start_blocked
 from cqueue.server.core.state.state import State

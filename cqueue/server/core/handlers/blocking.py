@@ -13,8 +13,6 @@ A dead letter counts as failed, even if it is CONCLUDED in the dead-letter queue
 Jobs of a queue with the same order key are handed out one at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

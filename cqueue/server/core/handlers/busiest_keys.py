@@ -4,8 +4,6 @@ No index is kept for this query, because every job would pay for it. The query e
 find the keys, and takes their numbers of ready jobs from the counters that dequeues need anyway.
 """
 
-from __future__ import annotations
-
 from heapq import nlargest
 from itertools import chain, islice
 from operator import attrgetter, itemgetter

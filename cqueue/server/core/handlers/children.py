@@ -10,8 +10,6 @@
 An entry updates at most `State.due_max` children. The next entries update the remaining children.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cqueue.server.core.handlers.blocking import unblock

@@ -3,8 +3,6 @@
 The end of a lease is here, too. `handlers.settle` finds the job, and checks that the caller may access it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

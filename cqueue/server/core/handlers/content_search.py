@@ -1,7 +1,5 @@
 """The filters of a list that have to read the payloads or errors of jobs, within a budget of bytes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from json import dumps

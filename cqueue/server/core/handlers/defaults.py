@@ -4,8 +4,6 @@ A producer in another language does not know these options. The job's own value 
 queue, and then the consumer's value, which becomes the job's own.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cqueue.server.core.lifecycle import eviction

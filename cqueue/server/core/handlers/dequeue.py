@@ -16,8 +16,6 @@ compared with the last number under the same name:
     lower       it was overtaken: its client does not wait for it any more, and it gets nothing
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from itertools import accumulate, groupby, islice

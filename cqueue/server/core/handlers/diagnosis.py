@@ -1,7 +1,5 @@
 """Finds what is wrong with the queues, for the status. It reads counters and indexes, and only a few jobs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import chain, islice

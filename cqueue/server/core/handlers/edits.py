@@ -13,8 +13,6 @@ becomes a new job, which takes over the unique key, and which later edits replac
   That edit takes the next job's place, and gets the creator's unread messages.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """Handles `Enqueue`: checks capacity, unique keys and dependencies, then adds all jobs of a request or none."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

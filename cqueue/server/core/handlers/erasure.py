@@ -10,8 +10,6 @@ The files of the members still have the bytes afterwards; `replica.erasures` tak
 or answer for an erased job brings bytes back into the log, so it counts as one more erasure; see `settle.settle_one`.
 """
 
-from __future__ import annotations
-
 from cqueue.server.core.handlers.blocking import cancel_cleanup, doomed_dependents
 from cqueue.server.core.lifecycle import queue_limits, transitions
 from cqueue.server.core.state.children import groups_of

@@ -1,7 +1,5 @@
 """Explains why a job is not running."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from heapq import nsmallest
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Finds the child or later descendant whose failures hold up a job, for the job's explanation."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain, islice

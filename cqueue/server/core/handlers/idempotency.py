@@ -15,8 +15,6 @@ jobs, which are done without being remembered.
 Sources: the Idempotency-Key header, draft-ietf-httpapi-idempotency-key-header; Raft dissertation (Ongaro 2014) 6.3.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right, insort
 from collections import deque

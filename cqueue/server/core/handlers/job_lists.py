@@ -1,7 +1,5 @@
 """Lists and counts the jobs that match a filter. The work of each query is limited."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Answers queries about one job: its history, dependencies, children and graph. The work of each is limited."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import chain, islice
 

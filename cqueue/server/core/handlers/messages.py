@@ -4,8 +4,6 @@ A job recognises the ids of the messages that it has. But the next holder of its
 also remembers each id for `constants.KEY_MS`. `handlers.steps` stores a message in its job.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Final
 

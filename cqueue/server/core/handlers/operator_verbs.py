@@ -4,8 +4,6 @@ Each verb has a check, which changes nothing and so also serves a dry run, and a
 `handlers.settle` finds the job, and checks that the caller may access it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A parked job is released with a reason. It uses no attempt, and is SCHEDULED unt
 lease ends in another way. An update or a new answer makes the job ready at once, because either may have repaired it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.server.core.lifecycle import transitions

@@ -1,7 +1,5 @@
 """Lists what this cluster has of each queue, so that the status can compare several clusters. Knows no homes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Final

@@ -4,8 +4,6 @@ Each job is judged by the present state, apart from ancestors that the operation
 not foresee that two of its jobs compete, for example for a unique key or for a queue's capacity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain, islice
 

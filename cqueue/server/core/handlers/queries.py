@@ -1,7 +1,5 @@
 """Answers queries from the current state, without changing it. Queries about jobs have modules of their own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import sha256
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Handles operations on queues, shared limits and quotas, and sets the limits of the cluster."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cqueue.server.core.handlers.queries import find_limit, limit_state, queue_state

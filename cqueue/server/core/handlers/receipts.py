@@ -3,8 +3,6 @@
 A receipt is enough to rebuild the answer from the jobs, without a copy of their payloads.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import repeat
 from typing import Final

@@ -7,8 +7,6 @@ Afterwards, the timers that are overdue run at once. Two kinds of deadlines do n
 has kept the workers from meeting them: the timeout of a gather, and the expiry of a queue.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cqueue.server.core.lifecycle import expiry

@@ -4,8 +4,6 @@ The occurrences are in the log, and the entry that finds one due enqueues its jo
 whichever node leads. An occurrence processed more than `constants.OCCURRENCE_LATE_MS` late counts as missed.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from msgspec.structs import replace

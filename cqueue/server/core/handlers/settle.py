@@ -4,8 +4,6 @@ Each job has its own outcome: a refusal for one does not affect the others. This
 caller's access. `handlers.consumer_verbs` and `handlers.operator_verbs` say what each operation does to one job.
 """
 
-from __future__ import annotations
-
 from itertools import groupby, islice
 from typing import Any, Final
 

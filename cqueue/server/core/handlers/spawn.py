@@ -1,7 +1,5 @@
 """Enqueues the new jobs that a consumer sends with a report on its leased job. `handlers.settle` applies the report."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

@@ -11,8 +11,6 @@ A job that is released with waits sleeps until the first of them ends. The other
 fixed when it began. `cqueue.server.core.lifecycle.steps` describes how the outcomes of one name are numbered.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Collection, Mapping

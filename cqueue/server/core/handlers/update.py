@@ -1,7 +1,5 @@
 """Changes the options of waiting jobs, by an update or a debouncing enqueue, and moves jobs to other queues."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from msgspec.structs import replace

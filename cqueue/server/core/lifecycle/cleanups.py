@@ -19,8 +19,6 @@ late. As a dead letter, it can move only to the queue where it failed, and becom
 makes it DEAD without calling its handler; a fallback handler can report the failure, but cannot run new steps.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cqueue.server.core.state.children import Action, open_groups

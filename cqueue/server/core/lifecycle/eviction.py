@@ -13,8 +13,6 @@ were deleted first, and from the queue with the most jobs instead of the most by
   jobs. A job that does not fit into the margin is treated like an ordinary enqueue, which may evict failed jobs.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -4,8 +4,6 @@
 stands still while the queue is paused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 

@@ -5,8 +5,6 @@ for ever. The oldest family may fill the quota and its margin. The others add ch
 families take at most half of the capacity that other jobs leave.
 """
 
-from __future__ import annotations
-
 from itertools import chain, islice, takewhile
 
 from cqueue.server.core.lifecycle.eviction import FULL, MARGIN, Share, by_quota, check_quotas, kept_bytes, needs_of

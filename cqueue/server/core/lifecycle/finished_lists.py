@@ -7,8 +7,6 @@ that lacked it. Old log entries still do that, because version 1.3 did. Where th
 13 begins, `rebuild` repairs the lists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice

@@ -7,8 +7,6 @@
 Only a person can tell whether a handled child is still wanted, so a request chooses whether to skip such children.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from itertools import zip_longest
 

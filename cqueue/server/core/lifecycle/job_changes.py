@@ -7,8 +7,6 @@ property and change are made from it. `jobs.TRANSITIONS` is the corresponding ta
 released. It is never reset.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ the size, which counts like any other memory of the job. For its output, a dead 
 of a dead-letter queue neither write nor replace any output.
 """
 
-from __future__ import annotations
-
 from cqueue.server.core.lifecycle import eviction
 from cqueue.server.core.lifecycle.finished_lists import resized
 from cqueue.server.core.lifecycle.steps import steps_of

@@ -4,8 +4,6 @@ A message is an answer with a `message_id`. It is stored as the next outcome of 
 wait for the name reads it. It stays unread until a consumer names it in `answers_read`, even if it has ended a wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import count
 

@@ -37,8 +37,6 @@ The numbers and special cases:
 - Jobs of transient queues, and the only child of a step, may always exceed both limits by 25 %.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
 from typing import Final, NamedTuple

@@ -16,8 +16,6 @@ As a result, a busy worker may alternate between limited and unlimited jobs, wha
 under two limits that other consumers keep full may always need a second permit, and get about a tenth as many permits.
 """
 
-from __future__ import annotations
-
 from cqueue.server.core.state.matching import count_wanted, search_of, types_of
 from cqueue.server.core.state.queues import Queue
 from cqueue.server.core.state.state import State

@@ -22,8 +22,6 @@ or a limit also ends this backoff, for up to 1,000 jobs. Workers release their p
 `prefetch` is set or the jobs wait in a batch, so few jobs start during a pause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

@@ -3,8 +3,6 @@
 A worker parks a job whose replay skips a stored step. After a repair, that is intended, but the worker cannot see it.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cqueue.server.core.lifecycle.steps import next_outcome, set_steps, steps_of

@@ -10,8 +10,6 @@ To free the share that is reserved for the newest concluded jobs, cancelled and 
 are not.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from cqueue.server.core.lifecycle.cleanups import drop_action

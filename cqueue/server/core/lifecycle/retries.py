@@ -12,8 +12,6 @@ After a job's first `FIRM_RETRIES` retries, new work has these effects:
 - If such a job, or a new job with a unique key, waits for its order key, the first job of that key gets the attempt.
 """
 
-from __future__ import annotations
-
 from itertools import chain, islice
 
 from cqueue.server.core.lifecycle import transitions

@@ -14,8 +14,6 @@ run. A wait that runs out counts as a sleep, but the backoff of a step does not.
 age again. Order keys keep their order.
 """
 
-from __future__ import annotations
-
 from cqueue.server.core.lifecycle.families import family_id_of
 from cqueue.server.core.lifecycle.steps import steps_of
 from cqueue.server.core.memory.job_memory import last_event

@@ -6,8 +6,6 @@ its name. That is not enough for waits with several names. Suppose that two wait
 the name `yes#kept`, and the answer returns when the second wait for `yes` or `no` begins.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import count, dropwhile

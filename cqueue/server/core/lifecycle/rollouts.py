@@ -9,8 +9,6 @@ A new ageing period changes the order of all limit keys that share a fairness ke
 keys at once. Many keys are sorted in steps by the switch "age_order", and their queue delivers no job meanwhile.
 """
 
-from __future__ import annotations
-
 from itertools import islice, takewhile
 
 from cqueue.server.core.lifecycle import expiry

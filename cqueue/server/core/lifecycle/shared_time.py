@@ -9,8 +9,6 @@ A run is charged the time that the worker reports, or else the length of its lea
 a killed worker occupies no slot, but further leases that the same job loses in a row are.
 """
 
-from __future__ import annotations
-
 from cqueue.server.core.lifecycle.queue_limits import limits_reached
 from cqueue.server.core.lifecycle.turns import limit_of, usage_of
 from cqueue.server.core.state.queues import Queue

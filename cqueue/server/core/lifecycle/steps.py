@@ -4,8 +4,6 @@ A name can be waited for several times. Each wait that ends leaves one step, its
 first outcome has the name itself, and later ones have a number: `approval`, `approval#2`, `approval#3`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import count, takewhile
 from typing import Final

@@ -15,8 +15,6 @@ The decision is made at the delivery. Delays that began at the loss would all be
   do. Other consumers get each ready job immediately.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cqueue.server.core.lifecycle.retries import backoff_of

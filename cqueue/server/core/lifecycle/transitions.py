@@ -4,8 +4,6 @@ The handlers (`cqueue.server.core.handlers`) decide what happens; these function
 keeps ready jobs, timers, unique keys, counts and byte totals consistent.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager

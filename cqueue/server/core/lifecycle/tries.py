@@ -4,8 +4,6 @@
 `before` needs `tries_of` the job from before the operation changed the job's steps or waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace

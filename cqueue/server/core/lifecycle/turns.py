@@ -24,8 +24,6 @@ others only once. If the jobs of a shared limit differ in weight:
   jobs may then alternate whatever their priority. Separate queues avoid that.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Every change of memory is booked to the `Account` of one queue, which passes it 
 quotas that match the queue's name. So no count needs a scan. `core.memory.job_memory` says what takes how much.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Collection, Container
 from typing import Final

@@ -5,8 +5,6 @@ of the same size. So a few long-lived objects, such as the indexes of log entrie
 use after its jobs are gone. Nothing here is part of the replicated state.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.server.core.types.jobs import Job

@@ -8,8 +8,6 @@ derived from the fields of the jobs and the number of distinct keys of the ready
 below were measured with CPython 3.11 on x86-64; docs/help/performance.md describes the accuracy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from typing import Final

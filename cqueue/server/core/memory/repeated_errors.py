@@ -1,7 +1,5 @@
 """Shortens an error that repeats an earlier error of its job, so that the retries of an outage take little memory."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ Python changes the reference count of each object that it looks at, and the kern
 The encoder of msgspec only reads, except for the texts that `keep_utf8` is for.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from itertools import chain, pairwise

@@ -4,8 +4,6 @@ It is not part of the replicated state. Each node records the entries that it ap
 snapshot cannot be recovered. The position of a change, (log index, position in the entry), is the same on all nodes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice

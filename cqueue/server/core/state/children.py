@@ -5,8 +5,6 @@ child has an `Origin`. `core.handlers.spawn` adds children, and `core.handlers.c
 their parent.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from heapq import nsmallest

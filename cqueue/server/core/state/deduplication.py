@@ -1,7 +1,5 @@
 """Remembers what was done already, so that a repetition does no harm: batches of replicas, and dequeues of clients."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Remembers for the status which queues have lost jobs early that an operator could have redriven."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec import Struct

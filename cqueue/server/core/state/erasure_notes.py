@@ -1,7 +1,5 @@
 """What the state remembers so that an erasure harms no job that stays. `handlers.erasure` has the rules."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

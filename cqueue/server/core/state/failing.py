@@ -6,8 +6,6 @@ the failed step. A job that waits for the retry of a step is failing, whatever i
 job starts afresh.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace

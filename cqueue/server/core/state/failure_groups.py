@@ -1,7 +1,5 @@
 """Groups failed tries by their error. The groups are a part of the replicated statistics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import lru_cache

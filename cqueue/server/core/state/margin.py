@@ -1,7 +1,5 @@
 """Records who uses the margin beyond the cluster's limits, and who waits for it. `lifecycle.margin` has the rules."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cqueue.server.core.structures.sorted_list import SortedList

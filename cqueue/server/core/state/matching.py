@@ -1,7 +1,5 @@
 """Which of the ready jobs of a queue a dequeue asks for, by their types and tags."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, cast
 

@@ -8,8 +8,6 @@ start costs no lease, and frequent elections cannot keep the lease of a dead con
 An outage changes no job. Only when a lease would expire during the grace period is its end moved instead.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cqueue.server.core.types import constants

@@ -6,8 +6,6 @@ remove or insert lines in the middle, the later lines are dropped and appended a
 list, and its `Position` is two numbers. `cqueue.server.core.lifecycle.job_output` says when output changes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """One queue: its settings, ready jobs, finished jobs and statistics."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -3,8 +3,6 @@
 These are indexes: `cqueue.server.core.handlers.blocking` decides what follows for jobs that wait for others.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterable, Iterator, Sized

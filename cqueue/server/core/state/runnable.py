@@ -8,8 +8,6 @@ their mean weight and the limit to themselves, and each limit key to have its wh
 limit would then let no job start, one job still counts if it could start at best; see `_may_start_one`.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from msgspec.structs import replace

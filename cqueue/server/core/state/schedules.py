@@ -1,7 +1,5 @@
 """The stored schedules, and the index of their due times."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cqueue.server.core.memory.job_memory import needed_by

@@ -4,8 +4,6 @@
 applies the limits of queues.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import Any, Final

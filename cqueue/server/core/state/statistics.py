@@ -4,8 +4,6 @@
 are grouped by their error, and leased jobs by their consumer.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Final

@@ -4,8 +4,6 @@ No result of a log entry depends on these records, and snapshots do not contain 
 only those jobs again that are still stored.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.server.core.types import constants

@@ -5,8 +5,6 @@ an expensive job cannot starve. Queues, limit keys and shared limits each have a
 rate of cost nor a pause.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

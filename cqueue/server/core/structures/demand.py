@@ -1,7 +1,5 @@
 """`Demand`: running totals of a queue's jobs, from which `state.runnable` counts without visiting any job."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

@@ -7,8 +7,6 @@ A limit key at its limit is closed: its jobs leave the heaps when they reach the
 again. So each closed key is skipped only once.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -3,8 +3,6 @@
 Otherwise a worker would begin the whole backlog in vain, and each of these jobs would grow by its steps and history.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.server.core.types import constants

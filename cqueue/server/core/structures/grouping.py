@@ -1,7 +1,5 @@
 """Groups the items of a batch by a key, at little cost if all items have the same key."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 
 from cqueue.server.core.types.jobs import Job

@@ -1,7 +1,5 @@
 """Sets of job ids that take almost no memory while they are small."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """Stores jobs, and other values, by job id. Blocks of ids take less memory than a dict, and never stall to grow."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import chain

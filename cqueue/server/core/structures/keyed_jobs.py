@@ -11,8 +11,6 @@ There are no reference cycles, so that removed objects are freed at once, withou
 Source: Goyal, Vin, Cheng: Start-time Fair Queueing (1996).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice, repeat

@@ -4,8 +4,6 @@ Nothing here refers to a queue or to the state, so that there are no reference c
 applies the limits.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """The sort keys (ranks) of ready jobs, and how to find the best rank without computing all ranks for each job."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from heapq import heappop, heapreplace
 from typing import Any, Final, Protocol

@@ -5,8 +5,6 @@ of their own, the others share one. Jobs with tags are also indexed by each of t
 its `ready_type`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
 from heapq import merge

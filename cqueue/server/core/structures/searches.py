@@ -8,8 +8,6 @@ logs a dequeue with a count of 0 until the index is *prepared*. A node that stil
 jobs, as after a restart, fills the rest at once.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from itertools import islice, starmap

@@ -5,8 +5,6 @@ types with that key, so comparing the types takes time for each of them. A selec
 together. It changes no result, so it is in no snapshot, and its memory is not counted.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -4,8 +4,6 @@ A dict copies itself when it outgrows its table: that takes 85 ms at 700,000 key
 consist of many small parts instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Sized
 from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final

@@ -1,7 +1,5 @@
 """A sorted list for millions of items. It consists of small parts, so that no change has to move all items."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from itertools import chain, filterfalse, islice

@@ -1,7 +1,5 @@
 """Finds the ready jobs with fairness or limit keys by their tags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cqueue.server.core.memory.accounts import Account

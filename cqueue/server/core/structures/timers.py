@@ -1,7 +1,5 @@
 """Deadlines and counts by time. No step takes long, even if millions of jobs have the same time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import heappop, heappush
 from typing import Final

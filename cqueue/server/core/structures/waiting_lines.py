@@ -1,7 +1,5 @@
 """The waitlists on which consumers wait for a permit at a limit. `lifecycle.turns` has the rules."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from functools import lru_cache
 from typing import NamedTuple

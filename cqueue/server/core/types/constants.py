@@ -5,8 +5,6 @@ apply the same log differently. Limits of a single node are in `cqueue.server.no
 on jobs and bytes are set in the log (`operations.SetBounds`).
 """
 
-from __future__ import annotations
-
 TYPE_CHARS_MAX = 128
 QUEUE_CHARS_MAX = 128
 CONSUMER_CHARS_MAX = 128

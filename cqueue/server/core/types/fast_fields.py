@@ -1,7 +1,5 @@
 """Makes it faster to set the fields of a msgspec struct."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

@@ -8,8 +8,6 @@ A new operation or field gets a row in `ADDITIONS`. A change in how entries are 
 `cqueue.server.core.types.rules`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Job statistics per minute or half hour: counts of enqueued, concluded and failed jobs, and histograms of times."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from itertools import accumulate

@@ -7,8 +7,6 @@ tokens there must be higher than the last ones here. So in clusters that answer 
 faster than any cluster can give them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 IDS_EACH: Final = 10**14

@@ -4,8 +4,6 @@
 and an exhaustive test are generated from it. Only `lifecycle.transitions` changes the status of a stored job.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct

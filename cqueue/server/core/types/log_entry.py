@@ -18,8 +18,6 @@ entry names its rules: the leader writes the newest format that all members supp
 in `cqueue.server.core.types.rules` has a format of its own.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect
 from typing import Any, Final, get_args

@@ -10,8 +10,6 @@ The HTTP API (`web`) validates requests, with narrower limits. The limits here a
 relies on: an entry with a value outside them cannot be decoded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Literal

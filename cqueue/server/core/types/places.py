@@ -1,7 +1,5 @@
 """The place of a ready job among those of its priority. `lifecycle.returns` decides when a job gets a new place."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

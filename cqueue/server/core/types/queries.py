@@ -4,8 +4,6 @@ Like operations they are msgpack arrays that start with an integer tag, and the 
 tag. The answers are in `results`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct

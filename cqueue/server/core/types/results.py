@@ -3,8 +3,6 @@
 They are msgpack arrays that start with an integer tag. They are never written to the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ Old logs are replayed, and members of different versions apply the same entries,
 in the code. Code asks for a rule by name, as in `state.rules.dead_letter_fails_dependents`, and compares no levels.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, get_args
 
 from msgspec import Struct

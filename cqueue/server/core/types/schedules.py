@@ -4,8 +4,6 @@ Occurrences are the times at which a schedule enqueues its job. They are compute
 knows neither time zones nor cron, and are logged in advance, a few at a time (`operations.Plan`).
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The settings of queues and of shared limits, with their defaults, and the state of a push target."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct, field

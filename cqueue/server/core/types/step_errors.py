@@ -3,8 +3,6 @@
 The groups of failures store `StepError.line`, so changing that line needs a rule.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgspec

@@ -1,7 +1,5 @@
 """The tags of an erasure in the log. Their values are the very data to erase, so the log has only hashes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import sha256
 

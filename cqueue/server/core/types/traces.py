@@ -1,7 +1,5 @@
 """Removes the trace from the new jobs of an operation. Each try of a request has another trace, but is a repeat."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

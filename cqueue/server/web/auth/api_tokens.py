@@ -5,8 +5,6 @@ is enough. The file contains no secrets, but write access to it means control ov
 quote no values from the file except names.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -4,8 +4,6 @@ The supervisor loads the files at the start, and forked processes inherit them. 
 Invalid files are reported and change nothing.
 """
 
-from __future__ import annotations
-
 import binascii
 import hmac
 import mmap

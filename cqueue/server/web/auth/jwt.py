@@ -5,8 +5,6 @@ This rules out tokens with `alg: none`, and tokens signed with a public key as i
 verifies the tokens. It is imported only in processes that do so, because it loads modules that gevent must patch first.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ Such a ticket names no caller, so it grants no role and outlives the JWT that ha
 asked for it, the ticket ends with that token. Nothing is stored: any node of the job's cluster verifies the signature.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Annotated, Final
 

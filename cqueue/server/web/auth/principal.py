@@ -4,8 +4,6 @@ Operations that name a queue are checked here, before they reach the log. Those 
 caller's queues, and the state machine checks each job (`cqueue.server.core.types.operations`).
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from hashlib import sha256

@@ -14,8 +14,6 @@ A download fails after `DOWNLOAD_S_MAX`, or if a document exceeds `DOCUMENT_BYTE
 new web processes. If the proxy fails, the direct download gets its full time.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import time

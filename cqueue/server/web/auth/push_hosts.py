@@ -5,8 +5,6 @@ could lead into the node's own network. Callers of `addresses_of` must connect t
 resolving the name again.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network

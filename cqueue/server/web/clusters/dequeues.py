@@ -5,8 +5,6 @@ waits at all of them. A cluster that does not answer in time is skipped, and job
 released. A request that is repeated with its `Idempotency-Key` gets the same jobs again.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from hashlib import sha256

@@ -3,8 +3,6 @@
 Each cluster reports the problems whose remedy is a command to that cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Sends an HTTP request to a named cluster, which may be this node's own cluster, and returns the answer."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterable

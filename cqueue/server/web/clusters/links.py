@@ -3,8 +3,6 @@
 A request with a streamed response, such as events, gets a connection of its own, which is piped to the client's.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 import time

@@ -8,8 +8,6 @@ Reading the news needs no token. So a queue appears only as a *mark*, a hash tha
 two queues have the same mark, that only costs one more request.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

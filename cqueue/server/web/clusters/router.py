@@ -25,8 +25,6 @@ which only the handler can decode. So most handlers need not know about clusters
 once. The router forwards the HTTP request, so the other cluster checks the caller's token and input as for any client.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable

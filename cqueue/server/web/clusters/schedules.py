@@ -5,8 +5,6 @@ Setting a schedule moves it: the home gets the schedule and its pause, and only 
 So an interrupted move loses nothing. Its caller gets an error, the status names it, and setting it again finishes it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ A job that depends on other jobs is stored in their cluster, whatever its queue.
 limits and no pause there. `cqueue.server.web.clusters.router` then sends later changes of the queue to both clusters.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Annotated, Any, Final
 

@@ -18,8 +18,6 @@ A last sentence `Default: ….` states a default that the schema lacks. `_about`
 docstring, and `_heading` gives the schema a section of its own. Cite a page as `docs/tasks/retries.md`.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from importlib.resources import files

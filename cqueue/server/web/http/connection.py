@@ -1,7 +1,5 @@
 """Handles clients' connections: closes them without losing a response, adds TLS, detects disconnects and addresses."""
 
-from __future__ import annotations
-
 import errno
 import math
 import re

@@ -4,8 +4,6 @@ msgspec checks the length of a list only after it has decoded all items. An empt
 250 in memory, so a request of 900 kB would take 75 MiB before it is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Any, Final

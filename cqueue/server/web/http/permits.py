@@ -4,8 +4,6 @@ A request asks for its permit only when all of its body has arrived in the spool
 Source: docs/contributing/adr/0022-data-in-transit.md.
 """
 
-from __future__ import annotations
-
 import time
 from bisect import insort
 from collections.abc import Callable

@@ -5,8 +5,6 @@ docs/reference/errors.md describes each code. Clients decide by status and heade
 after that time; 504 means that the outcome is unknown; every other error is final.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Mapping

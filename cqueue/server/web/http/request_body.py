@@ -5,8 +5,6 @@ not 1, and unknown fields are errors; `spellings` has the exceptions. Payloads a
 client sent; they are only checked to be valid JSON of limited nesting depth.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from functools import cache, lru_cache

@@ -1,7 +1,5 @@
 """Defines `Answer`, the HTTP response that handlers return, converts Flask's responses to it, and writes it out."""
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Callable, Iterable, Iterator

@@ -4,8 +4,6 @@ Encoders write `null` for a field that is not set, `60.0` for a whole number, an
 A body is rewritten only after its decoder has refused it, so other bodies cost nothing. Payloads keep their bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import cache
 from typing import Any, Final

@@ -8,8 +8,6 @@ Push delivery is a consumer like any other: leases and fencing tokens keep it co
 time. docs/other-languages/push.md explains how to use it.
 """
 
-from __future__ import annotations
-
 import fcntl
 from typing import TYPE_CHECKING, Final
 

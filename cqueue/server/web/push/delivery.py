@@ -8,8 +8,6 @@
 A lease is longer than the target's timeout, so it is still valid when the job is settled.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import suppress

@@ -3,8 +3,6 @@
 This module owns the connections to a target. It does not settle jobs; `delivery` does.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re

@@ -1,7 +1,5 @@
 """Gives route handlers access to this node's replica, the process with the queue's state, and counts HTTP requests."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator

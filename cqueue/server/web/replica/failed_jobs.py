@@ -1,7 +1,5 @@
 """Reads the jobs that are failing or have died, for the status and for the groups of failures."""
 
-from __future__ import annotations
-
 import time
 from bisect import bisect
 from collections import Counter

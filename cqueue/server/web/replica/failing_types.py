@@ -4,8 +4,6 @@ It counts jobs, and not attempts: each failing job counts once, at the time of i
 few bad jobs never add up to an incident.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from itertools import takewhile

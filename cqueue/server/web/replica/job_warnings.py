@@ -1,7 +1,5 @@
 """The warnings of the status about single jobs: those that keep failing, and those that keep losing their worker."""
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

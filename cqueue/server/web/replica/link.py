@@ -8,8 +8,6 @@ It reconnects when the replica goes away. Until then new requests fail at once w
 flight fail with `OutcomeUnknown` if they change something, and with `Unavailable` if they only read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol

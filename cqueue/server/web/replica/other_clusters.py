@@ -1,7 +1,5 @@
 """Reads what this cluster and the other clusters have, for the problems that `web.clusters.findings` finds."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

@@ -4,8 +4,6 @@ A handler encodes jobs with references like any others, because each reference i
 describes the protocol.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterator

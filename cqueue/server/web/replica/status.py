@@ -3,8 +3,6 @@
 Callers with only the role `monitor` get no text that comes from a job, a consumer or a push target.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Applies an action, such as a cancel, to all jobs that match a filter, or finds out what it would do (a dry run)."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator

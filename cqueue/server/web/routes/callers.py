@@ -1,7 +1,5 @@
 """Routes that show a caller's permissions, and issue tickets: short-lived stand-ins for a token in a URL."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

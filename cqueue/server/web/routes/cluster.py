@@ -3,8 +3,6 @@
 docs/reference/api/cluster.md is their contract, and docs/reference/operations.md explains how to use them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from dataclasses import replace

@@ -3,8 +3,6 @@
 They change nothing; docs/production/configuration-as-code.md is their contract.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import sha256
 from typing import Any, Final, cast

@@ -4,8 +4,6 @@ The filter is resolved by reads, so the log has only ids, and hashes of tags. Th
 docs/reference/api/erasure.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 from math import inf

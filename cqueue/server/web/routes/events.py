@@ -5,8 +5,6 @@ its connection can continue on any node. New changes are fetched only after the 
 nothing is buffered for a slow client. The stream ends if it falls behind the events that the node keeps.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

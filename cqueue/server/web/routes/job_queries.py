@@ -1,7 +1,5 @@
 """Routes that read jobs. docs/reference/api/jobs.md is their contract."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Final, Literal, get_args
 

@@ -3,8 +3,6 @@
 docs/reference/api/jobs.md is their contract.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from shlex import quote

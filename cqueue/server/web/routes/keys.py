@@ -1,7 +1,5 @@
 """Routes of the limit keys and fairness keys of a queue. docs/reference/api/limits.md is their contract."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.server.core.types.operations import KeyChange, SetQueue

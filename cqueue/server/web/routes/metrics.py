@@ -6,8 +6,6 @@ as events happen, by the replica and by all workers of the node. No page blocks 
 blocks this worker, for more than a few milliseconds.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Routes that show how several clusters divide the queues. docs/reference/api/cluster.md is their contract."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Annotated, Final
 

@@ -5,8 +5,6 @@ browser gets them as Server-Sent Events. More output is fetched only after the c
 reader delays no other reader, and no job.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 docs/reference/api/queues.md and docs/reference/api/limits.md are their contract.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Final

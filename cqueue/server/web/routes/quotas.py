@@ -1,7 +1,5 @@
 """Routes of quotas; docs/reference/api/quotas.md is their contract."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.server.core.types.operations import DropQuota, SetQuota

@@ -5,8 +5,6 @@ when the application starts. `web.serving.openapi` builds its document from it: 
 requests and encode responses, so that fields are described in one place. Tests check that routes keep to it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field, replace

@@ -1,7 +1,5 @@
 """Routes that create, change, run and delete schedules. docs/reference/api/schedules.md is their contract."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final, Literal
 

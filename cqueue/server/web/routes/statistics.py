@@ -3,8 +3,6 @@
 docs/reference/api/statistics.md is their contract.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The route at which workers check in. docs/reference/api/statistics.md is its contract."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

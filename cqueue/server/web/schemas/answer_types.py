@@ -4,8 +4,6 @@ The structs of answers are those of the client. There, a time is a `datetime` an
 are text and any JSON. `_TYPES` has the types on the wire by the name of the field, with their ranges and examples.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_hints

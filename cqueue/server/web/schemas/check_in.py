@@ -1,7 +1,5 @@
 """What a worker says about itself: its load in the header `Consumer-Load`, and the body of its check-in."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any, Final
 

@@ -4,8 +4,6 @@ Two spellings of the same settings have the same declaration, so `cqueue export`
 the defaults nor the ranges. A declaration has the fields of the request that sets it.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, Literal, get_args
 
 import msgspec

@@ -4,8 +4,6 @@ The field `next` of requests that settle jobs has the same fields. Consumers sen
 results for small requests are cached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import lru_cache
 from typing import Annotated, Any, Final, NamedTuple

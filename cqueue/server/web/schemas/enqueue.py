@@ -4,8 +4,6 @@ Which fields a job can have is declared in `cqueue.client.job_fields`. Here are 
 become the options in the log.
 """
 
-from __future__ import annotations
-
 from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ Refusals name the field with a JSON pointer. Pointers are built only on errors a
 1,000 jobs fast.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from collections.abc import Callable, Collection, Iterable

@@ -3,8 +3,6 @@
 Answer, cancel, redrive, purge and update accept a filter instead of ids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Annotated, Any, Final, NamedTuple, get_args

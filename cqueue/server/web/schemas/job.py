@@ -1,7 +1,5 @@
 """Encodes the JSON responses about jobs: single jobs, lists, counts, and a job's history, log and graph."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Requests and responses about the limit keys and fairness keys of a queue."""
 
-from __future__ import annotations
-
 from itertools import compress
 from typing import Annotated, Final, Literal
 

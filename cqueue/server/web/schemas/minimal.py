@@ -1,7 +1,5 @@
 """Reads `Prefer: return=minimal` (RFC 7240), with which a client avoids downloading the steps of a job."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final, Literal
 from urllib.parse import unquote

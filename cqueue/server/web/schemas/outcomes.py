@@ -3,8 +3,6 @@
 A response has the outcome for each job. If the request had the field `next`, it also has newly dequeued jobs.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Query strings are decoded into structs, as bodies are, and unknown parameters ar
 the error message names the parameter.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from base64 import b64decode, urlsafe_b64encode

@@ -4,8 +4,6 @@ The settings of a queue follow from the table in `types.settings.QueueSettings`.
 number nor a flag are described here.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Callable

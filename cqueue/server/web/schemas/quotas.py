@@ -1,7 +1,5 @@
 """Requests and responses about quotas, which limit the memory of the queues that match a pattern."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Final
 

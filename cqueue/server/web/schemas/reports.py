@@ -1,7 +1,5 @@
 """The reports of a consumer on a job that it holds: their schemas, and how each becomes an item of an operation."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The request and the response of `POST /jobs/results`, which reads the results of many jobs by their ids."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final
 
 import msgspec

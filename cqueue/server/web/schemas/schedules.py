@@ -1,7 +1,5 @@
 """Requests and responses about schedules, which enqueue a job at recurring times ("slots")."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import islice
 from typing import Annotated, Any, Final, Literal, get_args

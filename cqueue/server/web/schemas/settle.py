@@ -4,8 +4,6 @@
 WebSocket and the OpenAPI document all use that table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import cache, partial
 from typing import Annotated, Any, Final, NamedTuple

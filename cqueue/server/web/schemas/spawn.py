@@ -1,7 +1,5 @@
 """The fields with which a conclude, release or progress request also enqueues new jobs, in one atomic step."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Annotated, Any, Final
 

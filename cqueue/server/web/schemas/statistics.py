@@ -1,7 +1,5 @@
 """Builds the responses about job statistics, failures and consumers, and decides which queues are failing."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 A frame holds one message or an array of them. A message's body is that of the HTTP route with the same name.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final
 
 import msgspec

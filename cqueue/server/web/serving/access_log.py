@@ -1,7 +1,5 @@
 """The optional access log. Query strings, which may contain a ticket, and bodies are never logged."""
 
-from __future__ import annotations
-
 import re
 import time
 from typing import Any, Final

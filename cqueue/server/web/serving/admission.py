@@ -6,8 +6,6 @@ use.
 Each web process counts failed authentications by itself, and separately for API tokens, JWTs and tickets.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from ipaddress import IPv6Address, IPv6Network

@@ -1,7 +1,5 @@
 """Builds the Flask application: adds all routes, and puts `Front`, which every request passes, before them."""
 
-from __future__ import annotations
-
 from cqueue.server.node import clusters
 from cqueue.server.node.config import Settings
 from cqueue.server.web import sqs, ui

@@ -25,8 +25,6 @@ Any other request, such as one with a new head or with a body that arrives slowl
 A connection has one request at a time: the reader takes the next request only after the answer is written.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from functools import partial

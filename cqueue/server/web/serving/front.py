@@ -7,8 +7,6 @@ nodes of other clusters and from any WSGI server.
 Route handlers that are generators themselves are called directly. Handlers that block are called through Flask.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 import time

@@ -4,8 +4,6 @@ All settings come from this module. gunicorn's configuration files, environment 
 It overrides gunicorn's internals, so gunicorn's version is pinned.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -4,8 +4,6 @@ It combines the routes, their specifications (`web.routes.route_spec`) and the s
 encode responses. The prose comes from `cqueue.server.web.descriptions`. Nothing here is specific to one route.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

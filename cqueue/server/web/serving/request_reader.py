@@ -28,8 +28,6 @@ Deadlines keep a slow client from holding a connection indefinitely. A head must
 from its first byte. A body has the same time, plus one second for every `BODY_BYTES_PER_S_MIN` bytes received.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import time

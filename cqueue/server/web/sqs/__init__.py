@@ -4,8 +4,6 @@ This module has the two routes. They import the rest at the first request, as mo
 a request, code raises `SqsError`, `Problem` or `CqueueError`, and `endpoint` turns that into the response.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Final

@@ -1,7 +1,5 @@
 """What all SQS actions share: the context of a request, a cache of queue settings, and the handling of batches."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterable, Sequence

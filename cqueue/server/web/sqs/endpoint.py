@@ -4,8 +4,6 @@ A request with the header `X-Amz-Target` has its parameters in JSON, and any oth
 is answered in its own protocol. Pages of other origins can send neither: `web.serving.admission` refuses them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ SDKs pick the class of their exception by the type, show the code, and retry by 
 has the status 503, except `RequestThrottled`, whose code makes them retry.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from cqueue.errors import CqueueError

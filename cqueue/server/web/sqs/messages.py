@@ -1,7 +1,5 @@
 """Sending SQS messages: a message is a job of type `message`, with its body as a JSON string."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Callable, Mapping

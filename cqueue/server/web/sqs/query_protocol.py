@@ -4,8 +4,6 @@ It translates to and from the parameters and results of the JSON protocol, and k
 that no action has are ignored, such as those of old signatures.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Attributes without such a setting are labels named `aws:<attribute>`. Many of th
 tools that manage queues read back what they have set.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from ipaddress import ip_network

@@ -1,7 +1,5 @@
 """SQS actions on queues: create, find, list and delete them, and their attributes and tags."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ A receipt handle names a message and one lease of it. After the visibility timeo
 another consumer has received it since: then nothing changes, and the client gets no error, as with SQS.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import time

@@ -4,8 +4,6 @@ The process that starts a task runs it. Its progress is a label of the dead-lett
 it. If the process ends, the task stops, and is shown as failed after a minute without progress.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ The period is stored as the queue's expiry, but a job no longer expires once a c
 message that has returned to its queue. So such a message is cancelled at its next receive, and is not delivered.
 """
 
-from __future__ import annotations
-
 from cqueue.server.core.types.jobs import Job
 
 

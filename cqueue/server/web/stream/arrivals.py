@@ -1,7 +1,5 @@
 """Keeps a WebSocket's large messages in the spool until they are complete, because the parser would buffer them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cqueue.server.node.spool import SMALL_BYTES, Spooled

@@ -7,8 +7,6 @@ the order in which they arrive, without waiting for each result. Reading pauses 
 the client reads too slowly.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ Only one request for jobs is in flight at a time. The jobs that the client holds
 and to shorten their leases when the connection ends. The state machine decides whether a lease is still valid.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

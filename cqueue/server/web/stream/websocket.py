@@ -6,8 +6,6 @@ at a time, messages beyond the size limit are refused before they are read, sile
 have a limit.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import struct

@@ -16,8 +16,6 @@ These rules keep the dashboard's load on a node small, and its tables steady:
 - Of the schedules whose tasks have failures, the overview checks the 20 that ran last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from functools import cache
 from html import escape
