@@ -28,7 +28,8 @@ Start = tuple[int, StateMachine, Iterable[Entry]]
 def encode_checked(moment: Moment, source: Folder | StoredLog | None, until: Until, target: Path | None) -> memoryview:
     """Encode the state of a moment, and replace that state by the one that a node would load.
 
-    source: where the moment is from; None for a file.
+    moment: the state at one log index, from which the restore's options may have removed jobs or queues.
+    source: where the moment is from; None for a backup file, which was loaded before these options changed its state.
     target: the path that the restore will write, whose disk has room for the encoded state; None for stdout.
 
     Raises:

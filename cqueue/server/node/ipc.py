@@ -1,4 +1,6 @@
-"""The protocol between a node's web workers and its replica, on a unix socket.
+"""The protocol between a node's web processes and its replica, on a unix socket.
+
+In this docstring, a *worker* is one of these web processes, as in gunicorn.
 
 Every frame starts with its length, not counting the length field. All integers are big-endian.
 
@@ -20,10 +22,10 @@ since it started.
     CANCEL    empty: drop request_id, or its pin  none
     DRAIN     empty: answer all waiting requests  none
               now
-    REPORT    encoded Tally (cqueue.server.node.metrics)      none
+    REPORT    encoded Tally (node.metrics)        none
     STOP      empty: answer request_id now,       none
               if it is waiting
-    FOLLOW    encoded ChangeFilter (cqueue.server.core.state.change_feed)   encoded Followed, once there are changes
+    FOLLOW    encoded ChangeFilter                encoded Followed, once there are changes (core.state.change_feed)
     AWAIT     encoded index                       empty, once this node has applied the log up to it
     BACKUP    path of a file of the worker        empty, once the current state is written there
     VERIFY    empty                               Verdict
@@ -32,7 +34,7 @@ since it started.
     PUSH      encoded revision                    Pushed, once its revision differs
     NEXT      encoded Next (two operations)       an array of both encoded Results
     WAITS     empty, or a list of job types       which consumers wait for a job, and their slots: Survey
-    LOG       encoded LogWanted                   LogPage (cqueue.server.replica.log_readers)
+    LOG       encoded LogWanted                   LogPage (replica.log_readers)
     ERASED    empty                               Unconfirmed, once no member is pending or the wait is over
     LOAD      encoded Load                        none
     CHECK_IN  encoded CheckIn                     Advice
@@ -46,7 +48,8 @@ as JSON. A reply with references has BY_REFERENCE added to its outcome, and the 
 If only the first operation of a NEXT has a result, the outcome is FIRST, and the body is an encoded First. If the
 first operation has no result, the reply reports only that operation's failure.
 
-All dequeues of a stream share one number of their key. Any other dequeue with the number of an earlier one is a repeat.
+A dequeue's key has a name and a rising number; see `DequeueKey`. All dequeues of a stream share one number. Any other
+dequeue with the number of an earlier one is a repeat.
 
 The outcomes REFUSED (nothing was done: the current state does not allow it), UNAVAILABLE (nothing was done, but a retry
 may succeed) and UNKNOWN (it may have been done) carry a `Failure`.
@@ -329,7 +332,10 @@ class Load(Struct, array_like=True, frozen=True):
 
 
 def key_of(dequeue: Dequeue) -> str:
-    """The name that connects a `Load` with its dequeue. A dequeue from another cluster has no `Dequeue-Key`."""
+    """The name that connects a `Load` with its dequeue: that of its `DequeueKey`, or else that of its consumer.
+
+    A dequeue from another cluster has no key. Keys come from a header, so none of them begins with a line break.
+    """
     return dequeue.key.name if dequeue.key else f"\n{dequeue.consumer}"
 
 

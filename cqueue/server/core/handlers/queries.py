@@ -126,7 +126,7 @@ def _left(state: State, query: asked.CountLeft) -> results.Left:
         ready += wanted - held
         paused += held
     if not ready and _becomes_ready_soon(state, queues, query.dequeue):
-        ready = 1
+        ready = 1  # Otherwise a worker with `until_empty` would stop too early.
     return results.Left(ready, paused, counts[SCHEDULED], counts[BLOCKED], counts[IN_PROGRESS])
 
 
@@ -135,6 +135,7 @@ def _becomes_ready_soon(state: State, queues: list[Queue], dequeue: Dequeue) -> 
     if any(_has_held_back(state, queue, dequeue) for queue in queues):
         return True
     unpaused = [queue for queue in queues if not state.is_paused(queue)]
+    # A gate holds back the jobs of a type while one of them waits for capacity in the cluster.
     if any(queue.gates.guards(dequeue.types) for queue in unpaused):
         return True
     # The next entries go on to notify the dependents of a job that has ended.
@@ -202,7 +203,13 @@ def _limits(state: State, query: asked.ListLimits) -> results.Limits:
 
 def _quotas(state: State, query: asked.ListQuotas) -> results.Quotas:
     shown = [
-        results.QuotaState(pattern, quota.max_bytes, quota.bytes, sum(quota.finished_bytes[:-1]), quota.reserved)
+        results.QuotaState(
+            pattern=pattern,
+            max_bytes=quota.max_bytes,
+            bytes=quota.bytes,
+            deletable_bytes=sum(quota.finished_bytes[:-1]),  # The jobs of the last retention list are never evicted.
+            reserved_bytes=quota.reserved,
+        )
         for pattern, quota in state.accounts.quotas.items()
         if reaches(query.reach, pattern)
     ]
@@ -250,11 +257,15 @@ def _schedules(state: State, query: asked.ListSchedules) -> results.SchedulesFou
 
 
 def _figures(state: State, query: asked.GetFigures) -> FiguresFound:
-    """The history of the last hour or day."""
+    """The history of the last hour or day.
+
+    The `rows` of a period have the encoded figures of all series, where a series is a queue and a type. Decoding them
+    would delay the replica, so the web process does that, and keeps only the series in `names`.
+    """
     is_whole = query.queue is None and query.kind is None and query.reach is None
     if state.statistics is None:
         return FiguresFound(query.over, [], [], is_whole)
-    state.statistics.count()
+    state.statistics.count()  # Concluded jobs are counted lazily. This changes no job, and no result of the log.
     if query.attempts_of is not None:
         history = state.statistics.history
         wanted = {name for name in query.attempts_of if reaches(query.reach, name)}

@@ -26,7 +26,11 @@ _BY_STATUS: Final[dict[Status, int]] = {CONCLUDED: SUCCESSES, CANCELLED: STOPPED
 
 
 def is_listed(state: State, job: Job) -> bool:
-    """Whether a job is in a retention list: it is finished, and neither its parent nor a dependent still needs it."""
+    """Whether a job belongs in a retention list: it is finished, and no other job still needs it.
+
+    A job is needed by the workflow that has added it as a child, by its own children until it has let go of them
+    (`retiring`), and by the jobs that name it in `depends_on` (`is_parent`).
+    """
     details = job.details
     if details is None or job.status not in FINISHED:
         return job.status in FINISHED
@@ -37,14 +41,18 @@ def is_listed(state: State, job: Job) -> bool:
 
 
 def _rank_of(state: State, job: Job) -> int:
-    """The index of a finished job's list in `Queue.retention_lists`, unless an unfinished job depends on the job."""
+    """The index in `Queue.retention_lists` of the list for a job that `is_listed`.
+
+    A job is *spared* while a job that depends on it has failed, because an operator may run that job again.
+    """
     rules = state.rules
     details = job.details
     if details is not None:
         if details.is_parent and rules.redrivable_jobs_keep_parents and state.dependencies.redrivable(job.id):
             return SPARED_SUCCESSES if job.status == CONCLUDED else SPARED_FAILURES
         if job.status == CONCLUDED and rules.partial_success_stays_longer and has_passed_failures(job):
-            return FAILURES  # Otherwise its failed children would push its result out.
+            # The job has succeeded in spite of failed children, which would otherwise push its result out.
+            return FAILURES
     return _BY_STATUS[job.status] if rules.successes_are_deleted_first else SUCCESSES
 
 
@@ -65,7 +73,9 @@ def exempt(state: State, job: Job) -> None:
     """Remove a finished job from its retention list, so that retention does not delete it."""
     queue = state.queues[job.queue]
     rank = _rank_of(state, job)
-    if not queue.retention_lists[rank]:
+    if not queue.retention_lists[
+        rank
+    ]:  # Only an old log gets here, where version 1.3 raised; see the top of this file.
         rebuild(state, queue)
     queue.retention_lists[rank].discard(job.id)
     queue.account.grow_finished(rank, -memory_of([job]))

@@ -26,12 +26,13 @@ def unread_answers(job: Job) -> list[str]:
 
 
 def _is_unread(job: Job, answer: Step) -> bool:
-    if answer.message_id:
+    if answer.message_id:  # A message stays unread until a consumer reports that it has read it.
         return not answer.is_read
     if answer.is_read or answer.at_ms > job.finished_ms:  # The sender of a late answer was told that it is late.
         return False
-    # An answer that has ended a wait reaches the handler with the job's next delivery.
-    return not answer.wait or answer.at_ms > job.started_ms
+    has_ended_a_wait = bool(answer.wait)
+    # Such an answer reaches the handler with the job's next delivery. `started_ms` is the time of the last delivery.
+    return not has_ended_a_wait or answer.at_ms > job.started_ms
 
 
 class UnreadAnswers:

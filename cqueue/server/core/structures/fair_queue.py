@@ -214,6 +214,9 @@ class FairQueue:
         """Move the best job of each front row (jobs with equal keys) to `taken`, and return the new `bytes_left`.
 
         It stops at the first job that does not fit, has expired or has an outdated rank: `first` must check that job.
+
+        A rank is (turn, since, priority, place), where the place is the job's id. A row's `Flow` is its fairness key,
+        which then moves to the end of the next round. `joined` counts these moves, and so orders keys with equal turns.
         """
         served, requeued, keys = len(taken), [], self.keys
         joined, now = keys.joined, keys.now
@@ -223,7 +226,7 @@ class FairQueue:
                 break
             turn, since, _, _ = rank
             flow, details = row.flow, job.details
-            # While ageing is being turned off, a fairness key may still have a row of late jobs.
+            # While ageing is being turned off, a fairness key may still have a row of jobs with `GroupKeys.late_ms`.
             if row.by_age is not None or flow.ready != len(row):
                 break
             size = len(job.payload) if details is None else carried(job)
@@ -284,9 +287,11 @@ class FairQueue:
             self.selections.note_dequeue(wanted, are_many=are_many)
 
     def note_closed_keys(self, wanted: Wanted, taken: list[Job]) -> None:
-        """After a dequeue, hold back the other types of the keys that have closed first, if very many keys are closed.
+        """After a dequeue, take the rows of the oldest closed limit keys out of the order, if very many are closed.
 
-        Otherwise one dequeue might have to pass all these rows. Doing this for every key would slow down each job.
+        A key closes when a job of one type is leased, but the key's rows of other types stay until they reach the
+        front. One dequeue might then have to pass all these rows. `TypeQueue.rank_again` removes a closed row at once.
+        Doing this for every key would slow down each job.
         """
         if self.keys.waiting_jobs <= _CLOSED_ROWS_MAX:
             return
@@ -441,9 +446,12 @@ class FairQueue:
         return limiter, [what for what, _ in held_back]
 
     def keep_outdated(self, turns: Turns) -> None:
-        """Give their old limits back to the keys of a snapshot that are busy only because of their leased jobs.
+        """Finish loading a snapshot that was taken while a change of the limits had not reached every limit key.
 
-        The new limits may have held back a key's jobs while the snapshot was loaded, so `update_limiter` wakes them.
+        Such a key has to keep its old limits, as it does on the nodes that loaded no snapshot. `turns` is the keys'
+        part of the snapshot, and lists these limits. A key that is busy only because of its leased jobs gets its
+        limiter when those jobs are loaded, and so with the new limits. These may have held its jobs back, so
+        `update_limiter` wakes them.
         """
         for key, settings in self.keys.outdated(turns).items():
             if self.keys.limiters[key].settings is self.keys.limits:

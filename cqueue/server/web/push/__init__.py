@@ -77,7 +77,8 @@ class Pusher:
         for queue, delivery in list(self._deliveries.items()):
             if wanted.get(queue) != delivery.target:
                 delivery.end()
-                self._ended = [each for each in (*self._ended, self._deliveries.pop(queue)) if each.is_busy]
+                del self._deliveries[queue]
+                self._ended = [each for each in (*self._ended, delivery) if each.is_busy]
         if wanted:
             from cqueue.server.web.push.delivery import Delivery  # noqa: PLC0415 - load the HTTP client only if it is needed
 

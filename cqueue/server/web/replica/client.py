@@ -121,7 +121,9 @@ class ReplicaClient:
         scoped = principal.scope_operation(operation)
         keyed = parameters.under_key(environ, scoped, principal.identity, key_suffix)
         if environ.get(FORWARDED) == REPEATED and isinstance(keyed, Idempotent) and isinstance(operation, Dequeue):
-            keyed = replace(keyed, operation=replace(operation, count=0))  # only replays, takes no new jobs
+            # Another cluster asks what its client's earlier request has got here, so no new job may be leased. A
+            # dequeue is only checked against the caller's queues, and not wrapped, so `operation` is the same as `scoped`.
+            keyed = replace(keyed, operation=replace(operation, count=0))
         return encode(keyed)
 
     def dequeuing(
@@ -226,6 +228,9 @@ class ReplicaClient:
 
         If the client has disconnected already, the jobs are released now and none are returned. With an idempotency key
         jobs are never released, and the function is None: the client can repeat the request and get the same jobs.
+
+        A node of another cluster that has forwarded the request gets the leases in the header `HANDED`, so that it can
+        release the jobs if its own client has left.
         """
         if not jobs or parameters.keeps_jobs(environ):
             return jobs, None

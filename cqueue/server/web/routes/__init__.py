@@ -1,1 +1,1 @@
-"""HTTP routes, one file per resource. To add one, see docs/contributing/architecture.md#where-to-find-things."""
+"""HTTP routes, one file per resource. To add one, see docs/contributing/architecture.md#how-to-add-things."""

@@ -1,7 +1,8 @@
 """Describes answers for the OpenAPI document. Only `cqueue.server.web.serving.openapi` imports this module.
 
-The structs of answers are those of the client. There, a time is a `datetime` and a payload a value; on the wire they
-are text and any JSON. `_TYPES` has the types on the wire by the name of the field, with their ranges and examples.
+The server's struct of an answer is a subclass of the client's struct, and inherits its annotations. There, a time is a
+`datetime` and a payload a value; on the wire they are text and any JSON. `_TYPES` has the types on the wire by the name
+of the field, with their ranges and examples.
 """
 
 from functools import cache
@@ -219,7 +220,7 @@ def on_wire(kind: Any, name: str = "", struct: str = "") -> Any:
     if isinstance(kind, type) and issubclass(kind, Struct):
         if not kind.__module__.startswith("cqueue.client."):
             return _struct(kind)
-        for answer in kind.__subclasses__():
+        for answer in kind.__subclasses__():  # The routes have imported the server's subclass by now.
             if answer.__module__.startswith("cqueue.server.web."):
                 return _struct(answer)
     return _TYPES.get(f"{struct}.{name}") or _TYPES.get(name) or _PLAIN.get(kind, kind)
@@ -246,6 +247,6 @@ def _field(struct: str, field: FieldInfo, hint: Any) -> tuple[str, Any] | tuple[
         default = UNSET
         if get_origin(kind) in {Union, UnionType}:
             kind = Union[tuple([part for part in get_args(kind) if part is not NoneType])]  # noqa: UP007
-    if default is UNSET or struct == "JobAnswer":
+    if default is UNSET or struct == "JobAnswer":  # A job's response omits each field that has its default.
         return field.name, kind | UnsetType, UNSET
     return field.name, kind, default

@@ -232,6 +232,11 @@ def _read(body: ReleaseBody | ProgressBody) -> tuple[tuple[str, str], ...]:
 
 
 def _parked(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
+    """Convert a release that sets a job aside, which the consumer's code cannot continue; see `handlers.parking`.
+
+    Here `delay_seconds` is no wait, but the longest time until the next try. `unfit_payload` says that the code rejects
+    the job's payload.
+    """
     has_wait = (body.wait_for, body.waits) != (UNSET, UNSET)
     has_pause = body.pause_seconds is not UNSET or body.pause_queue
     if has_wait or has_pause or not body.begun:
@@ -242,6 +247,14 @@ def _parked(job_id: int, body: ReleaseBody, array: str | None, position: int) ->
 
 
 def _released(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
+    """Convert any other release. It has to be of exactly one of these kinds.
+
+    pause_seconds   the job was throttled; this pauses its limit, or with `pause_queue` its whole queue
+    begun: false    no handler has begun the job, so it returns to its old place
+    waits           the job sleeps until the first of these waits ends
+    wait_for        the job sleeps until this answer comes, and `delay_seconds` is the timeout
+    none of these   the job is ready again after `delay_seconds`
+    """
     if body.unfit_payload:
         raise request_body.invalid_field(f"{place(position, array)}/unfit_payload", "this field requires `parked`")
     has_wait = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET)

@@ -19,7 +19,7 @@ _LENGTH_BYTES: Final = {LENGTH_16: 2, LENGTH_64: 8}
 class Arrivals:
     """Follows the boundaries of a client's frames (RFC 6455, 5.2). Only the parser checks that they are valid.
 
-    is_excess: whether the spool was full.
+    is_excess: whether the spool was full at the last `add`. The data is kept, but the caller ends the connection.
     _head: the received part of an incomplete head. _missing: the bytes to come of the current frame.
     _message_bytes: the announced size of the current message so far. _is_last: whether the current frame ends it.
     """
@@ -39,7 +39,11 @@ class Arrivals:
         return self._is_last and not has_begun
 
     def add(self, data: bytes) -> list[Spooled]:
-        """Add received data, and return all that the parser should get now."""
+        """Add received data, and return all that the parser should get now.
+
+        Only the beginning of a large message waits here for its rest. A small one needs little memory, and one that
+        exceeds the limit has to reach the parser, which refuses it.
+        """
         end = self._follow(data)
         if not SMALL_BYTES < self._message_bytes <= self._message_bytes_max:
             end = len(data)
