@@ -32,7 +32,7 @@ release-check: environments core ## all that .ci/run leaves out, one tier after 
 	$(MAKE) --no-print-directory -k -j 1 CI=true PHASE=release audit lowest newest newest-python $(RELEASE_TIERS)
 
 BUGS ?= 50
-BUGS_IN ?= $(addprefix cqueue/,archive raft replica worker)
+BUGS_IN ?= $(addprefix cqueue/,server/archive server/raft server/replica worker)
 
 mutants: gate-programs ## plant bugs in a clone of the last commit, and list those that the gate misses: BUGS=50 BUGS_IN=cqueue/server/raft
 	rm -rf $(SDKS)/mutants

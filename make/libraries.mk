@@ -2,8 +2,8 @@
 
 # The tests with the most contact with libraries per second. Each tier may take 80 seconds of processor time.
 LIBRARY_TESTS := $(patsubst %,tests/%.py,cli/test_commands cli/producers/test_file_formats client/test_otel client/transport/test_streams \
-	client/values/test_model_classes node/test_tls node/test_cron tasks/test_libraries tasks/test_signatures tasks/test_aliases \
-	web/auth/test_jwt web/http/test_http web/stream/test_session worker/steps/test_anyio \
+	client/values/test_model_classes server/node/test_tls server/node/test_cron tasks/test_libraries tasks/test_signatures tasks/test_aliases \
+	server/web/auth/test_jwt server/web/http/test_http server/web/stream/test_session worker/steps/test_anyio \
 	worker/steps/test_open_writes worker/steps/test_step_errors compatibility/libraries/test_nodes) \
 	'tests/compatibility/libraries/test_django.py::test_the_tests_of_the_project_pass[django]'
 LOWEST_TESTS := $(patsubst %,tests/compatibility/libraries/test_%_versions.py,lowest old)
