@@ -191,6 +191,8 @@ _TYPES["ScheduleAnswer.job"] = defstruct(
         "__doc__": "The job that is enqueued for each scheduled run. Omitted fields follow the settings of its queue."
     },
 )
+_REQUIRED: Final = frozenset(("StatsAnswer.totals",))
+"""Fields that answers always have, although the client's public model may be built without them."""
 _NULLABLE: Final = frozenset(
     (
         "ChangeAnswer.consumer",
@@ -241,7 +243,7 @@ def _field(struct: str, field: FieldInfo, hint: Any) -> tuple[str, Any] | tuple[
     """A field for `defstruct`. Fields that are omitted when they are None are never null."""
     kind = on_wire(hint, field.name, struct)
     default = field.default if field.default_factory is NODEFAULT else field.default_factory()
-    if default is NODEFAULT:
+    if f"{struct}.{field.name}" in _REQUIRED or default is NODEFAULT:
         return field.name, kind
     if default is None and f"{struct}.{field.name}" not in _NULLABLE:
         default = UNSET
