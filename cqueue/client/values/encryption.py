@@ -93,7 +93,7 @@ class Encryption(Codec):
         except _BUGS as error:
             raise MissingKey(f"`choose` has failed for a job of the type {owner.type}: {error!r}") from error
 
-    def _cipher(self, name: str) -> tuple[AESGCM, HMAC]:
+    def _cipher(self, name: str) -> tuple["AESGCM", "HMAC"]:  # noqa: UP037 - mocks read signatures
         secret = self._keys.get(name)
         if secret is None:
             raise MissingKey(f"the key {name} is missing")

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 import cqueue
 from cqueue import logs, models
+from cqueue.tasks.app_worker import AppWorker
 from cqueue.worker import runner
 from tools.generators.openapi import DOCS
 from tools.generators.python_api import (
@@ -65,11 +66,13 @@ def test_the_page_lists_exactly_the_public_names(module):
 
 @pytest.mark.parametrize("module", [module for module in MODULES if module not in WITH_FRAMEWORK])
 def test_each_public_callable_has_a_signature(module):
-    """`inspect.signature` evaluates annotations, so it raises if they name a class that only type checkers import."""
+    """`inspect.signature` evaluates annotations, so it raises if they name a class that only type checkers import.
+
+    Private methods count, too, because `create_autospec` reads them.
+    """
     values = [getattr(import_module(module), name) for name in import_module(module).__all__]
-    classes = [value for value in values if isinstance(value, type)]
-    members = [member for kind in classes for member in inspect.getmembers(kind, inspect.isfunction)]
-    methods = [method for name, method in members if not re.match("_[a-z]", name)]
+    classes = [AppWorker] + [value for value in values if isinstance(value, type)]
+    methods = [method for kind in classes for _, method in inspect.getmembers(kind, inspect.isfunction)]
     functions = [*filter(inspect.isfunction, values), *methods]
     models = [kind for kind in classes if issubclass(kind, Struct)]
     assert [inspect.signature(each) for each in (*functions, *models)]

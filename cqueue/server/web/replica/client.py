@@ -122,7 +122,7 @@ class ReplicaClient:
         keyed = parameters.under_key(environ, scoped, principal.identity, key_suffix)
         if environ.get(FORWARDED) == REPEATED and isinstance(keyed, Idempotent) and isinstance(operation, Dequeue):
             # Another cluster asks what its client's earlier request has got here, so no new job may be leased. A
-            # dequeue is only checked against the caller's queues, and not wrapped, so `operation` is the same as `scoped`.
+            # dequeue is only checked against the caller's queues, and not wrapped, so `operation` equals `scoped`.
             keyed = replace(keyed, operation=replace(operation, count=0))
         return encode(keyed)
 
