@@ -26,7 +26,8 @@ def test_both_clients_have_the_same_methods_arguments_and_docstrings() -> None:
     blocking, awaited = public(Client), public(AsyncClient)
     assert list(blocking) == list(awaited)
     for name, method in blocking.items():
-        assert inspect.signature(method).parameters == inspect.signature(awaited[name]).parameters, name
+        # Texts are compared, because each generic method has a type variable of its own.
+        assert str(inspect.signature(method).parameters) == str(inspect.signature(awaited[name]).parameters), name
         assert name == "close" or method.__doc__ == awaited[name].__doc__
 
 

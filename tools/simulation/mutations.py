@@ -307,7 +307,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "answers-in-their-term": (LogReplication, "_is_answer", _accept_any_term),
     "append-at-once": (Consensus, "_unsent_entries", _constant(False)),
     "asked-from-commit": (LogReplication, "_answer_append_entries", _request_previous_entry),
-    "burst-waits-outside": (Window, "_has_room", _always(True)),
+    "burst-waits-outside": (Window, "_has_capacity", _always(True)),
     "bytes-show-life": (SignsOfLife, "_on_part", _always(None)),
     "committed-entries-stay": (Histories, "_is_committed_conflict", _always(False)),
     "committed-told-at-once": (Consensus, "_unsent_commit", _constant(False)),
