@@ -192,16 +192,16 @@ def test_a_restore_frees_its_state_before_it_loads_the_result(archived, monkeypa
     archived.do(ENQUEUE)
     archived.catch_up()
     load, states_before = state_machine.snapshots.load, []
+    earlier = {id(each): each for each in gc.get_objects() if type(each) is State}  # Other tests may have left some.
 
     def counting(data):
-        states_before.append(sum(type(each) is State and len(each.jobs) > 0 for each in gc.get_objects()))
+        states = [each for each in gc.get_objects() if type(each) is State and id(each) not in earlier]
+        states_before.append(sum(len(each.jobs) > 0 for each in states))
         return load(data)
 
     monkeypatch.setattr(state_machine.snapshots, "load", counting)
-    gc.collect()
     assert command("restore", archived.path, "--pause-all", *target).exit_code == 0
-    of_source, of_result = states_before
-    assert of_result == of_source
+    assert states_before == [0, 0]
 
 
 @pytest.mark.parametrize(("failing", "left"), [("operation", [1, 2]), ("timer", [2])])

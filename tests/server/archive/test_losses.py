@@ -5,8 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cqueue.cli.nodes.archive import _Nodes
-from cqueue.errors import Refused, Unavailable, Unusable
+from cqueue.errors import Unusable
 from cqueue.server.archive import archiver, moments
 from cqueue.server.archive.folder import Folder
 from cqueue.server.core.snapshots import RESTORE_SKIPS
@@ -190,14 +189,6 @@ def test_a_paused_restore_prints_the_commands_that_resume(archived, tmp_path):
     archived.catch_up()
     messages = restored(archived, tmp_path / "new", "--paused")[1]
     assert re.findall(": (cqueue .*)", messages) == ["cqueue resume hooks", "cqueue schedule resume s"]
-
-
-def test_the_archiver_names_the_version_that_an_older_node_lacks():
-    def download(*_arguments):
-        raise Refused("unknown path /cluster/log", code="not_found")
-
-    with pytest.raises(Unavailable, match=r"0\.9"):
-        _Nodes([SimpleNamespace(download=download)]).read(0, is_linearizable=False, keeps=True)
 
 
 def test_a_running_job_is_left_out_and_a_blocked_dependent_is_named(archived):

@@ -65,17 +65,17 @@ def web(cluster):
 
 @pytest.mark.parametrize("cause", ["end", "error", "garbage", "write"])
 def test_a_broken_connection_leaves_nothing_and_takes_no_job(web, cluster, cause):
-    [connection] = web.serving.connections
+    [connection] = web.server.connections
     web.replica.metrics._levels[connection] = {}
     web.send(ipc.request(2, ipc.STATUS))
     if cause == "garbage":
         web.send(bytes(20))
     web.socket.close()
     if cause == "write":
-        web.serving.flush()
+        web.server.flush()
     elif cause != "garbage":
         web.notify(READ if cause == "end" else 0)
-    assert not [*web.serving.connections, *web.serving.unwritten, *web.replica.metrics._levels, *connection._requests]
+    assert not [*web.server.connections, *web.server.unwritten, *web.replica.metrics._levels, *connection._requests]
     connection.close()
     answered(cluster, operate(cluster, cluster.ids[0], ENQUEUE))
     assert (web.replica.machine.state.jobs[1].status, web.replica.status().consumers_waiting) == ("QUEUED", 0)
@@ -117,4 +117,4 @@ def test_the_load_of_a_worker_reaches_the_roster(web):
 
 def test_an_error_of_the_socket_closes_the_connection(web):
     web.notify(ERROR)
-    assert (web.serving.connections, web.replica.status().consumers_waiting) == (set(), 0)
+    assert (web.server.connections, web.replica.status().consumers_waiting) == (set(), 0)
