@@ -259,6 +259,7 @@ def test_a_deployment_harms_no_job_unnoticed(project: Path, tmp_path: Path) -> N
     assert harms.keys() >= {"predicted parked"}
 
 
+@pytest.mark.release
 @pytest.mark.timeout(600 + len(detours.SEEDS))
 def test_other_code_or_data_neither_repeats_an_effect_nor_continues_undone_work(project: Path, tmp_path: Path) -> None:
     worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)

@@ -23,7 +23,11 @@ NOISE_BYTES = MIB
 LONG_KEYS = ["a long unique key", "a unique key in Japanese"]
 """A snapshot copies a thousand keys at a time, which for these is more than `NOISE_BYTES` in a small state."""
 OTHERS = [kind for kind in KINDS if kind not in LONG_KEYS]
-GROUPS = [(48, LONG_KEYS), *((12, OTHERS[start::4]) for start in range(4))]
+GROUPS = [
+    (48, LONG_KEYS),
+    (12, OTHERS[::4]),
+    *(pytest.param(12, OTHERS[start::4], marks=pytest.mark.release) for start in range(1, 4)),
+]
 
 OPTION_BYTES = 500
 BUSY_KEY_BYTES = 1_500
