@@ -65,7 +65,7 @@ def environment(
     created.add_own_pip()
     created.install(f"git+{repository}")
     for arguments in re.findall(r"^pip install (.+)$", "".join(GUIDES.values()), re.MULTILINE):
-        created.install(*(each for each in shlex.split(arguments) if not each.startswith("cqueue")))
+        created.install(*(each for each in shlex.split(arguments, comments=True) if not each.startswith("cqueue")))
     return created
 
 
