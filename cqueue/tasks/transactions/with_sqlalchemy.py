@@ -73,7 +73,7 @@ class EngineDatabase:
         if not self.is_async and is_async(function):
             return "has an `async def` function, which needs an AsyncEngine as the App's `engine`"
         outer = self._outer_session()
-        if outer is not None and sessions.has_uncommitted_writes(outer):
+        if outer is not None and sessions.has_uncommitted_writes_to(outer, self._engine):
             return (
                 "has not run, because the App's scoped session has uncommitted writes, which the step would not commit,"
                 " and whose locks could block it. Make these writes inside the step"

@@ -378,3 +378,26 @@ def test_the_session_around_a_step_sees_its_rows_and_must_have_no_writes(q, engi
         assert handle.result() == "paid"
     else:
         assert (handle.status(), "scoped session has uncommitted" in handle.job().errors[0].error) == ("DEAD", True)
+
+
+@pytest.mark.parametrize("other", ["autocommit", "another database"])
+def test_writes_that_cannot_block_a_step_are_allowed_in_the_session_around_it(q, engine, other, tmp_path, cleanup):
+    if other == "autocommit":
+        outer_engine = engine.execution_options(isolation_level="AUTOCOMMIT")
+    else:
+        outer_engine = create_engine(f"sqlite:///{tmp_path / 'other.db'}")
+        cleanup.callback(outer_engine.dispose)
+    Orders.metadata.create_all(outer_engine)
+    scoped = scoped_session(sessionmaker(outer_engine))
+    app = App(engine=sessionmaker(engine), on_commit=scoped)
+
+    @app.task
+    def pay():
+        scoped.add(Order(id=1))
+        scoped.flush()
+        context().transaction("book", lambda session: session.execute(text("INSERT INTO bookings VALUES (1)")).rowcount)
+        scoped.commit()
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    assert (handle.status(), count(engine), count(outer_engine, "orders")) == ("CONCLUDED", 1, 1)
