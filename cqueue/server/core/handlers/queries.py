@@ -135,7 +135,7 @@ def _becomes_ready_soon(state: State, queues: list[Queue], dequeue: Dequeue) -> 
     if any(_has_held_back(state, queue, dequeue) for queue in queues):
         return True
     unpaused = [queue for queue in queues if not state.is_paused(queue)]
-    # A gate holds back the jobs of a type while one of them waits for capacity in the cluster.
+    # A gate holds back the jobs of a type while enough of them wait for capacity in the cluster.
     if any(queue.gates.guards(dequeue.types) for queue in unpaused):
         return True
     # The next entries go on to notify the dependents of a job that has ended.

@@ -43,7 +43,7 @@ def is_listed(state: State, job: Job) -> bool:
 def _rank_of(state: State, job: Job) -> int:
     """The index in `Queue.retention_lists` of the list for a job that `is_listed`.
 
-    A job is *spared* while a job that depends on it has failed, because an operator may run that job again.
+    A job is *spared* while a job that depends on it has ended without success, because an operator may run that again.
     """
     rules = state.rules
     details = job.details
@@ -73,9 +73,8 @@ def exempt(state: State, job: Job) -> None:
     """Remove a finished job from its retention list, so that retention does not delete it."""
     queue = state.queues[job.queue]
     rank = _rank_of(state, job)
-    if not queue.retention_lists[
-        rank
-    ]:  # Only an old log gets here, where version 1.3 raised; see the top of this file.
+    if not queue.retention_lists[rank]:
+        # Only an old log gets here, where version 1.3 raised; see the top of this file.
         rebuild(state, queue)
     queue.retention_lists[rank].discard(job.id)
     queue.account.grow_finished(rank, -memory_of([job]))

@@ -215,8 +215,8 @@ class FairQueue:
 
         It stops at the first job that does not fit, has expired or has an outdated rank: `first` must check that job.
 
-        A rank is (turn, since, priority, place), where the place is the job's id. A row's `Flow` is its fairness key,
-        which then moves to the end of the next round. `joined` counts these moves, and so orders keys with equal turns.
+        A rank is (turn, since, priority, place), where `int(place)` is the job's id. A row's `Flow` is its fairness
+        key, which moves to the end of the next round. `joined` counts these moves, and so orders keys with equal turns.
         """
         served, requeued, keys = len(taken), [], self.keys
         joined, now = keys.joined, keys.now
