@@ -47,8 +47,8 @@ def hold_back_new(state: State, added: list[Job], parents: dict[int, Parents]) -
     `parents` maps job ids to their parents. A job with parents is BLOCKED even if all of them have already finished.
     """
     if not parents:
-        detailed = [job for job in added if job.details is not None]
-        added = [job for job in detailed if job.order_key]
+        # Hot path: with the property `order_key`, each job takes one more call.
+        added = [job for job in added if job.details is not None and job.details.order]
     for job in added:
         if job.id in parents:
             job.with_details().parents = parents[job.id]

@@ -171,9 +171,10 @@ def _index_tags(state: State, jobs: list[Job]) -> None:
     """Index new ready jobs by their tags, those with equal tags at once. `make_ready` indexes the jobs with keys."""
     tagged: dict[tuple[object, ...], tuple[Job, list[int]]] = {}
     for job in jobs:
-        if job.group_keys is not None or job.status != QUEUED:
+        details = job.details
+        if details is None or not details.tags:
             continue
-        if (details := job.details) and details.tags:
+        if job.group_keys is None and job.status == QUEUED:
             tagged.setdefault((job.queue, job.type, job.priority, *details.tags.items()), (job, []))[1].append(job.id)
     for like, ids in tagged.values():
         state.queues[like.queue].ready.append_tags(like, ids)
@@ -537,8 +538,9 @@ def _end(state: State, job: Job, queue: Queue, *, lives_on: bool = False) -> Non
         state.dependencies.end(job.id, DEAD)
     elif details.is_parent and not lives_on:
         state.dependencies.end(job.id, job.status if job.status in FINISHED else None)
-    has_failed = lives_on or job.status in REDRIVABLE
-    if details.cleanup is not None and details.cleanup.is_reserved and has_failed:
+    if details.cleanup is None or not details.cleanup.is_reserved:
+        return
+    if lives_on or job.status in REDRIVABLE:
         _add_cleanup(state, job, queue.name)
 
 

@@ -278,30 +278,29 @@ def _options(
     depends_on: DependsOn | None = None,
     debounce_ms: int | None = None,
 ) -> Options | None:
-    # Hot path: with a function for each field that may be absent, this takes 1.4 times as long.
+    # Hot path: with keywords, a job with a priority takes 7 % more instructions from its enqueue to its end. With a
+    # function for each field that may be absent, this line takes 1.4 times as long.
     options = Options(
-        priority=None if new.priority is UNSET else new.priority,
-        delay_ms=delay_ms,
-        run_at_ms=run_at_ms,
-        expires_in_ms=0 if new.expires_in_seconds is UNSET else fields.ms(new.expires_in_seconds),
-        lease_ms=0 if new.lease_seconds is UNSET else fields.ms(new.lease_seconds),
-        max_attempts=0 if new.max_attempts is UNSET else new.max_attempts,
-        backoff=None if new.backoff is UNSET else fields.backoff_of(new.backoff, f"{pointer}/backoff"),
-        unique=_unique(new, pointer),
-        tags=None if new.tags is UNSET else fields.tags_of(new.tags, f"{pointer}/tags"),
-        group_keys=_group_keys(new, pointer),
-        depends_on=depends_on,
-        debounce_ms=debounce_ms,
-        order_key="" if new.order_key is UNSET else fields.check_key(new.order_key, f"{pointer}/order_key"),
-        attributes=None if new.attributes is UNSET else attributes_of(new.attributes, f"{pointer}/attributes"),
-        on_failure="" if new.on_failure is UNSET else fields.check_printable(new.on_failure, f"{pointer}/on_failure"),
-        cost=0 if new.cost is UNSET else new.cost,
-        cleanup_max_attempts=0 if new.cleanup_max_attempts is UNSET else new.cleanup_max_attempts,
-        cleanup_backoff=None
-        if new.cleanup_backoff is UNSET
-        else fields.backoff_of(new.cleanup_backoff, f"{pointer}/cleanup_backoff"),
-        follows_run=debounce_ms is not None and _has_default_scope(new),
-        shares_key=new.unique_scope == "unfinished",
+        None if new.priority is UNSET else new.priority,
+        delay_ms,
+        run_at_ms,
+        0 if new.expires_in_seconds is UNSET else fields.ms(new.expires_in_seconds),
+        0 if new.lease_seconds is UNSET else fields.ms(new.lease_seconds),
+        0 if new.max_attempts is UNSET else new.max_attempts,
+        None if new.backoff is UNSET else fields.backoff_of(new.backoff, f"{pointer}/backoff"),
+        _unique(new, pointer),
+        None if new.tags is UNSET else fields.tags_of(new.tags, f"{pointer}/tags"),
+        _group_keys(new, pointer),
+        depends_on,
+        debounce_ms,
+        "" if new.order_key is UNSET else fields.check_key(new.order_key, f"{pointer}/order_key"),
+        None if new.attributes is UNSET else attributes_of(new.attributes, f"{pointer}/attributes"),
+        "" if new.on_failure is UNSET else fields.check_printable(new.on_failure, f"{pointer}/on_failure"),
+        0 if new.cost is UNSET else new.cost,
+        0 if new.cleanup_max_attempts is UNSET else new.cleanup_max_attempts,
+        None if new.cleanup_backoff is UNSET else fields.backoff_of(new.cleanup_backoff, f"{pointer}/cleanup_backoff"),
+        debounce_ms is not None and _has_default_scope(new),
+        new.unique_scope == "unfinished",
     )
     return None if options == _NO_OPTIONS else options
 

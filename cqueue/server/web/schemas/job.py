@@ -154,9 +154,15 @@ def answers_of(jobs: list[Job]) -> list[JobAnswer]:
             lease_expires_at,
             consumer,
         )
-        has_options = job.group_keys is not None or job.cost or job.max_attempts
-        has_more_fields = status in FINISHED or status == SCHEDULED or job.details is not None
-        if has_more_fields or has_options:
+        # Hot path: with named conditions, each job takes 20 to 30 more bytecodes.
+        if (
+            status in FINISHED
+            or status == SCHEDULED
+            or job.details is not None
+            or job.group_keys is not None
+            or job.cost
+            or job.max_attempts
+        ):
             _show_others(answer, job)
         answers.append(answer)
     return answers
