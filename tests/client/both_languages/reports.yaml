@@ -423,10 +423,10 @@
     - {go: true}
     - {stop: []}
 
-- name: A step runs again if its error has led to a throttle, also after another step
+- name: A job is parked if a step's error has led to another step, and then to a throttle
   release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: asks, max_attempts: 1}], as: added}
     - work: {queues: $queue}
       types: {asks: [{rethrow: [[{step_of: [ask, [{fail_once: "429"}]]}], [{step: [notify, 1]}], throttled]}]}
-    - {get: [$added], gives: {status: CONCLUDED, steps: [{name: notify}, {name: ask#handled}, {name: ask}]}}
+    - {get: [$added], gives: {parked: {reason: {like: notify}}, steps: [{name: notify}, {name: ask#handled}]}}
