@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -10,6 +10,7 @@ from typing import Any, cast
 import gevent
 import msgspec
 import pytest
+from gevent.pool import Group
 
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
 from cqueue.server.core.types.id_ranges import first_id
@@ -55,14 +56,16 @@ class StandInLink:
 
 
 @pytest.fixture
-def router(tmp_path: Path) -> Router:
-    """The router of a node of north. Queues `s-*` belong to south."""
+def router(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Router]:
+    """The router of a node of north. Queues `s-*` belong to south. Its greenlets would otherwise outlive the test."""
+    greenlets = Group()
+    monkeypatch.setattr(gevent, "spawn", greenlets.spawn)
     path = tmp_path / "clusters.toml"
     path.write_text(
         """
         [clusters]
-        north = {number = 0, nodes = ["http://n:3000"]}
-        south = {number = 1, nodes = ["http://s:3000"]}
+        north = {number = 0, nodes = ["http://127.0.0.1:1"]}
+        south = {number = 1, nodes = ["http://127.0.0.1:2"]}
         [queues]
         "s-*" = "south"
         "*" = "north"
@@ -72,7 +75,8 @@ def router(tmp_path: Path) -> Router:
     settings = load({"clusters": str(path), "cluster": "north"}, {})
     found = clusters.load(settings)
     assert found is not None
-    return Router(found, settings, cast("ReplicaLink", StandInLink()))
+    yield Router(found, settings, cast("ReplicaLink", StandInLink()))
+    greenlets.kill()
 
 
 def environ(path: str = "/jobs", query: str = "", **more: Any) -> dict[str, Any]:
@@ -245,9 +249,9 @@ def test_a_cluster_with_older_jobs_of_a_queue_is_asked_before_its_home(router: R
     """As long as one of its nodes says that it has some."""
     queues = router.queues
     assert queues.holders("mail") == ("north",)
-    queues.learn("south", "http://s:3000", frozenset([mark_of("mail")]))
+    queues.learn("south", "http://127.0.0.1:2", frozenset([mark_of("mail")]))
     assert queues.holders("mail") == ("south", "north")
-    queues.learn("south", "http://s:3000", frozenset())
+    queues.learn("south", "http://127.0.0.1:2", frozenset())
     assert queues.holders("mail") == ("north",)
 
 
@@ -265,7 +269,7 @@ def test_new_jobs_elsewhere_interrupt_the_waits_of_their_consumers_alone(router:
         client.wanted = (queue,)
         link.waiting.append((number, client, 0.0))
     for _ in range(2):
-        router.queues.learn("south", "http://s:3000", frozenset([mark_of("mail")]))
+        router.queues.learn("south", "http://127.0.0.1:2", frozenset([mark_of("mail")]))
     assert link.stopped == [0]
 
 
