@@ -162,11 +162,13 @@ def _json_of(value: bytes | str) -> bytes:
 
 def _bytes_of_leased(jobs: list[Job]) -> int:
     """The size of the leased jobs that have a larger payload, steps or errors. Counting all would slow batches down."""
-    notable = []
-    for job in jobs:
-        has_history = job.details is not None and (job.details.steps or len(job.details.changes) > 1)
-        if has_history or len(job.payload) > PLAIN_PAYLOAD_BYTES_MAX:
-            notable.append(job)
+    # Hot path: with a loop and a named condition, each job takes 8 to 11 more bytecodes.
+    notable = [
+        job
+        for job in jobs
+        if len(job.payload) > PLAIN_PAYLOAD_BYTES_MAX
+        or (job.details is not None and (job.details.steps or len(job.details.changes) > 1))
+    ]
     return carried_by(notable) if notable else 0
 
 

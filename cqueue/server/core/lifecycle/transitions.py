@@ -146,11 +146,12 @@ def _count_new(state: State, job: Job) -> Queue:
 
 def _index_details(state: State, jobs: list[Job]) -> None:
     """Add new jobs to the indexes of children, next jobs, unique keys and expiries."""
-    keep_utf8([(job.details, job.group_keys) for job in jobs])
+    texts: list[object] = [job.group_keys for job in jobs]
     expiring: defaultdict[int, list[int]] = defaultdict(list)
     for job in jobs:
         if (details := job.details) is None:
             continue
+        texts += (details.tags, details.attributes, details.unique, details.order)
         if details.origin is not None:
             state.children.note(job)
             if job.status == QUEUED and job.group_keys is None:  # `make_ready` counts the jobs with keys
@@ -165,6 +166,7 @@ def _index_details(state: State, jobs: list[Job]) -> None:
             expiring[details.expires_ms].append(job.id)
     for expires_ms, ids in expiring.items():
         state.expiries.add(expires_ms, ids)
+    keep_utf8(texts)
 
 
 def _index_tags(state: State, jobs: list[Job]) -> None:
