@@ -2,7 +2,8 @@
 
 Two programs add jobs as fast as they go, one singly and one in batches, and two workers conclude them. A program waits
 while its backlog is large. The run is divided into periods of ten minutes, and the leader is killed in the middle of
-each. Every job has a number, so that a lost one is found.
+each. Every job has 2 kB of text, and a number, so that a lost one is found. The memory of a node includes the process
+of its snapshot.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -32,8 +33,12 @@ from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
 from cqueue import Client, Job, Worker
 from cqueue.forking import fork
+from cqueue.server.core.state.queues import DEFAULTS
+from cqueue.server.core.types.constants import JOB_BYTES
+from cqueue.server.node.memory import JOBS_PERCENT, NODE_BYTES
 
 PERIOD_S: Final = 600.0
+TEXT: Final = os.urandom(1_000).hex()
 BATCH_JOBS: Final = 1_000
 SINGLE_THREADS: Final = 32
 BACKLOG_JOBS_MAX: Final = 40_000
@@ -43,6 +48,9 @@ RATE_MAX: Final = 500_000
 DRAIN_S_MAX: Final = 180.0
 CHANGE_MAX: Final = 15.0
 """By how many percent the last period may differ from the second."""
+_JOBS_BYTES_MAX: Final = 2 * (DEFAULTS.retention_jobs + BACKLOG_JOBS_MAX) * (JOB_BYTES + len(TEXT))
+PEAK_MB_MAX: Final = (NODE_BYTES + _JOBS_BYTES_MAX * JOBS_PERCENT // 100) // 1_000_000
+"""What the sizing guide allows a node for the finished jobs and the backlog of both queues."""
 
 _ADDED, _RUN, _IS_ENDING = range(3)
 _REFUSED: Final = re.compile(rb'^cqueue_http_requests_total\{.*"(?:429|5\d\d)".*\} (\S+)$', re.MULTILINE)
@@ -78,11 +86,10 @@ class Flow:
                 first = self.counts[_ADDED]
                 self.counts[_ADDED] += self._jobs_at_a_time
             if self._jobs_at_a_time == 1:
-                client.enqueue(first, queue=self.queue)
+                client.enqueue([first, TEXT], queue=self.queue)
             else:
-                client.enqueue_many(
-                    {"payload": number, "queue": self.queue} for number in range(first, first + self._jobs_at_a_time)
-                )
+                numbers = range(first, first + self._jobs_at_a_time)
+                client.enqueue_many({"payload": [number, TEXT], "queue": self.queue} for number in numbers)
 
     def work(self, addresses: list[str]) -> int:
         """Conclude jobs until SIGTERM."""
@@ -90,8 +97,9 @@ class Flow:
 
         @worker.job
         async def note(job: Job, _context: object) -> None:
-            self.counts[_RUN] += not self.has_run[job.payload]
-            self.has_run[job.payload] = 1
+            number, _ = job.payload
+            self.counts[_RUN] += not self.has_run[number]
+            self.has_run[number] = 1
 
         worker.run()
         return 0
@@ -103,10 +111,14 @@ class Flow:
 
 
 class Period(NamedTuple):
-    """What a period found. rates: jobs a second of each flow. memory_mb: the median for the largest node."""
+    """What a period found.
+
+    rates: jobs a second of each flow. memory_mb, peak_mb: the median and the maximum for the largest node.
+    """
 
     rates: list[float]
     memory_mb: float
+    peak_mb: float
     backlog: int
     refusals: int
 
@@ -121,7 +133,7 @@ def main(*, seconds: float, durable: bool, directory: Path, file: Path, check: b
     flows = [Flow("singly", 1, SINGLE_THREADS, seconds), Flow("batches", BATCH_JOBS, 1, seconds)]
     about = (
         f"Python clients and workers for {seconds:g} s on three nodes "
-        f"{'with data directories' if durable else 'in memory'}, single jobs and batches together; "
+        f"{'with data directories' if durable else 'in memory'}, single jobs and batches of 2 kB jobs together; "
         f"leaders killed: {math.ceil(seconds / PERIOD_S)}."
     )
     scale.conclude("soak", about, partial(_measure, flows, seconds, directory if durable else None), file, check=check)
@@ -154,6 +166,7 @@ def _measure(flows: list[Flow], seconds: float, directory: Path | None) -> list[
         Figure("jobs", added),
         *(Figure(f"{flow.queue}, last period", rate, "jobs/s") for flow, rate in zip(flows, last.rates, strict=True)),
         Figure("largest node, last period", last.memory_mb, "MB"),
+        scale.at_most("largest node, peak", max(period.peak_mb for period in periods), "MB", PEAK_MB_MAX),
         *(changes if count > 2 else []),  # In a shorter run, the last period would be compared with itself.
         scale.at_most("largest backlog", max(period.backlog for period in periods), "jobs", 100_000),
         Figure(f"terms for {count} killed leaders", elections),
@@ -186,17 +199,16 @@ def _run_period(seconds: float, nodes: list[Server], flows: list[Flow]) -> Perio
         ends_s = begun_s + (seconds if is_second_half else seconds / 2)
         while True:
             backlog = max(backlog, sum(flow.backlog for flow in flows))
-            with suppress(OSError):  # The process of a snapshot may just have ended.
-                memory_mb.append(max(servers.whole_memory_of(node)[0] for node in nodes))
+            memory_mb.append(max(servers.whole_memory_of(node)[0] for node in nodes))
             if time.monotonic() >= ends_s:
                 break
-            time.sleep(min(seconds / 10, 5.0))
+            time.sleep(min(seconds / 10, 2.0))
         refusals += _refusals(nodes)
     took_s = time.monotonic() - begun_s
     rates = [(flow.counts[_RUN] - before) / took_s for flow, before in zip(flows, run_before, strict=True)]
     said = ", ".join(f"{rate:,.0f} jobs/s {flow.queue}" for flow, rate in zip(flows, rates, strict=True))
     click.echo(f"{said}, {median(memory_mb):,.0f} MB, {refusals} refusals", err=True)
-    return Period(rates, median(memory_mb), backlog, refusals)
+    return Period(rates, median(memory_mb), max(memory_mb), backlog, refusals)
 
 
 def _restart_leader(nodes: list[Server]) -> None:

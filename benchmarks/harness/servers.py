@@ -292,10 +292,12 @@ def whole_memory_of(server: Server) -> tuple[float, float]:
 
     The first is the sum of PSS (proportional set size), which is what the machine has to spare for the
     server; the second that of RSS, which counts a page of the forked processes as often as they map it.
+    The process of a snapshot counts, too.
     """
-    processes = _processes()
-    pids = [*_web_pids(server, processes), *filter(None, [_replica_pid(server, processes)])]
-    rollups = [Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii") for pid in pids]
+    rollups = []
+    for pid in tree_of(server.pid):
+        with suppress(FileNotFoundError, ProcessLookupError):  # The process of a snapshot may just have ended.
+            rollups.append(Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii"))
     pss, rss = (
         sum(int(kb) for text in rollups for kb in re.findall(rf"^{name}: +(\d+) kB", text, re.MULTILINE))
         for name in ("Pss", "Rss")

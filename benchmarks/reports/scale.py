@@ -61,6 +61,7 @@ RUNS: Final = {
     "archive": "benchmarks.features.archive",
     "bullmq": "benchmarks.peers.bullmq",
     "task_queues": "benchmarks.task_queues",
+    "sleeping": "benchmarks.task_queues.sleeping",
     "celery_broker": "benchmarks.celery_broker",
     "results": "benchmarks.results",
 }

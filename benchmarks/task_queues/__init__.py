@@ -1,1 +1,1 @@
-"""The same small program in cqueue, Celery, Dramatiq and Taskiq, and the command that compares them."""
+"""The same small program in cqueue and in other task queues, and the commands that compare them."""

@@ -92,7 +92,8 @@ class Program(NamedTuple):
 
 
 @contextmanager
-def _served(library: str, stage: Stage, jobs: int, directory: Path) -> Iterator[Program]:
+def served(library: str, stage: Stage, jobs: int, directory: Path) -> Iterator[Program]:
+    """Run a library's server during the block, and give the program that uses it."""
     peer: Peer = Cqueue() if library == "cqueue" else RedisList()
     with tempfile.TemporaryDirectory(dir=directory.absolute()) as folder:
         (server,) = peer.start(stage, Path(folder, "data") if library == "cqueue" else Path(folder))
@@ -110,10 +111,10 @@ def _served(library: str, stage: Stage, jobs: int, directory: Path) -> Iterator[
 
 def measure(library: str, stage: Stage, jobs: int, directory: Path) -> dict[str, float]:
     """The figures of one round, by their columns."""
-    with _served(library, stage, jobs, directory) as program:
+    with served(library, stage, jobs, directory) as program:
         figures = program.run("add")
         with program.working(WORKERS[library]):
-            figures["worker runs/s"] = _rate_in(Path(program.variables["TASK_QUEUES_RATE_FILE"]))
+            figures["worker runs/s"] = rate_in(Path(program.variables["TASK_QUEUES_RATE_FILE"]))
             figures |= program.run("result")
         return figures | program.run("requests")
 
@@ -124,13 +125,14 @@ def content_figures(libraries: list[str], jobs: int, rounds: int, directory: Pat
     for _, (name, command) in product(range(rounds), DEFAULT_WORKERS.items()):
         library = name.split()[0]
         if library in libraries:
-            with _served(library, Stage(1, MEMORY), jobs, directory) as program, program.working(command):
+            with served(library, Stage(1, MEMORY), jobs, directory) as program, program.working(command):
                 for load, ms in program.run("contents").items():
                     measured.setdefault(f"{name}: {load}", []).append(ms)
     return [Figure(what, median(times), "ms") for what, times in measured.items()]
 
 
-def _rate_in(file: Path) -> float:
+def rate_in(file: Path) -> float:
+    """Wait until a worker has written its rate."""
     until_s = time.monotonic() + WORK_S_MAX
     while not (file.exists() and file.read_text()):
         if time.monotonic() > until_s:

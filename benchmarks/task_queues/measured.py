@@ -39,6 +39,14 @@ def work() -> None:
         RATE_FILE.write_text(str(JOBS / (time.perf_counter() - _begun_s[0])))
 
 
+async def sleep(seconds: float) -> None:
+    """In a worker: sleep, and then count a run. The rate includes the time of the first sleep."""
+    if not _begun_s:
+        _begun_s.append(time.perf_counter())
+    await asyncio.sleep(seconds)
+    work()
+
+
 def main(
     add: Callable[[int], object] | None,
     add_async: Callable[[int], Awaitable[object]] | None,

@@ -55,6 +55,7 @@ MOMENTS = {
     "limits": ["--clients", "8", "--repetitions", "1", "--slice-s", "0.05"],
     "soak": ["--seconds", "0.2"],
     "task_queues": ["--jobs", "20", "--rounds", "1", "--only", "cqueue"],
+    "sleeping": ["--jobs", "4", "--rounds", "1", "--alone"],
     "waiting": [
         "--consumers",
         "20",
