@@ -82,6 +82,14 @@ def test_another_spelling_of_the_same_settings_is_no_change(q):
     assert apply(q, text, "--dry-run").exit_code == 0
 
 
+def test_a_schedule_with_a_scope_is_no_change_while_the_level_of_2_0_is_held(monkeypatch):
+    monkeypatch.setattr("cqueue.server.embedded_node.Settings", partial(Settings, hold_level=17))
+    text = '[schedules.poll]\nevery_seconds = 30\njob.unique_key = "poll"\njob.unique_scope = "unfinished"\n'
+    with testing.queue() as held:
+        assert apply(held, text).exit_code == 0
+        assert apply(held, text, "--dry-run").exit_code == 0
+
+
 def test_a_dry_run_shows_the_changes_and_makes_none(q):
     q.configure_queue("mail", max_attempts=3, max_depth=9, labels={"old": "1"})
     said = apply(q, "[queues.mail]\nmax_attempts = 4\n", "--dry-run")

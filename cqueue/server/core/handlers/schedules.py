@@ -22,16 +22,15 @@ from cqueue.server.core.types.operations import (
     Enqueue,
     Plan,
     Reach,
-    ScheduleSettings,
     SetSchedule,
 )
 from cqueue.server.core.types.results import Accepted, Enqueued, Refusal, ScheduleFound
-from cqueue.server.core.types.schedules import Outcome, Schedule
+from cqueue.server.core.types.schedules import Outcome, Schedule, stored_settings
 
 
 def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusal:
     """Create a schedule or change its settings. Its planned occurrences stay valid if its rule does not change."""
-    schedules, settings, name = state.schedules, _stored_settings(state, operation), operation.name
+    schedules, settings, name = state.schedules, stored_settings(operation.settings, state.rules), operation.name
     known = schedules.get(name)
     if known is None and len(schedules) >= constants.SCHEDULES_MAX:
         return Refusal("too_many_schedules", f"there are {constants.SCHEDULES_MAX} schedules, no more can be made")
@@ -56,14 +55,6 @@ def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusa
     _book(state, schedule, 1)
     schedules.put(schedule)
     return ScheduleFound(schedule)
-
-
-def _stored_settings(state: State, operation: SetSchedule) -> ScheduleSettings:
-    """The settings without `shares_key` while a member may lack that field, and would store another state."""
-    settings, job = operation.settings, operation.settings.job
-    if job.options is None or state.rules.keys_belong_to_types:
-        return settings
-    return replace(settings, job=replace(job, options=replace(job.options, shares_key=False)))
 
 
 def _exceeds_share(state: State, reach: Reach | None) -> bool:

@@ -7,8 +7,10 @@ knows neither time zones nor cron, and are logged in advance, a few at a time (`
 from typing import Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cqueue.server.core.types.operations import ScheduleSettings
+from cqueue.server.core.types.rules import Rules
 
 Outcome = Literal["enqueued", "duplicate", "missed", "overlap", "refused"]
 """What happened when a schedule was due.
@@ -49,3 +51,11 @@ class Schedule(Struct, array_like=True, frozen=True, gc=False):
     def missed_before(self, occurrence_ms: int) -> int:
         """Number of consecutive occurrences that the schedule missed just before the one at `occurrence_ms`."""
         return self.missed if occurrence_ms <= self.came_up_ms else 0
+
+
+def stored_settings(settings: ScheduleSettings, rules: Rules) -> ScheduleSettings:
+    """The settings without `shares_key` while a member may lack that field, and would store another state."""
+    job = settings.job
+    if job.options is None or rules.keys_belong_to_types:
+        return settings
+    return replace(settings, job=replace(job, options=replace(job.options, shares_key=False)))

@@ -25,6 +25,8 @@ from cqueue.server.core.types.queries import (
     ListSchedules,
     Query,
 )
+from cqueue.server.core.types.rules import rules_at
+from cqueue.server.core.types.schedules import stored_settings
 from cqueue.server.node.ipc import STATUS, decode_status
 from cqueue.server.web.auth.principal import ADMINS, OPERATORS, PRINCIPAL, SCHEDULERS, VIEWERS, Roles, principal_of
 from cqueue.server.web.auth.push_hosts import PushHosts
@@ -171,7 +173,9 @@ class _Comparer:
             if self._stored(schedules.decode_schedule, GetSchedule(self._name), unlimited):
                 why = "this name is taken by a schedule in a queue that your token cannot access"
                 raise Problem("insufficient_scope", why)
-        return self._answer(operation, SCHEDULERS, declarations.of_schedule(self._name, operation.settings), stored)
+        rules = rules_at(decode_status(self._replica.ask(STATUS)[0]).level)
+        wanted = declarations.of_schedule(self._name, stored_settings(operation.settings, rules))
+        return self._answer(operation, SCHEDULERS, wanted, stored)
 
     def _stored(self, decode: Callable[[bytes], Any], query: Query, environ: Environ | None = None) -> Any:
         """The result of a query; None if nothing has the name."""
