@@ -125,6 +125,8 @@ def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawni
         raise invalid_field("/answers_read", "cannot be combined with `enqueue`; send it in a progress report")
     if item.is_unbegun:
         raise invalid_field("/begun", "cannot be false when `enqueue` is set; omit `begun`")
+    if item.has_unfit_payload:
+        raise invalid_field("/unfit_payload", "cannot be combined with `enqueue`, because such a job has not run")
     if spawning.step and item != Held(item.id, item.lease_token):
         raise invalid_field(
             "/children", "cannot be combined with a delay or another wait: the job already waits for its children"

@@ -252,3 +252,12 @@ def test_a_key_without_the_field_next_is_that_of_the_first_operation(web: Web) -
     settled = web.send("POST", "/jobs/1/release", {}, idempotency_key="k").json
     reply = web.send("POST", "/jobs/1/release", {"next": {}}, idempotency_key="k").json
     assert (reply["job"]["id"], reply["next"]["id"]) == (settled["id"], 1)
+
+
+def test_a_job_with_an_unfit_payload_enqueues_no_jobs(web: Web) -> None:
+    """A node of 2.0 would not store that mark, and the leader removes it only from a plain release."""
+    web.given_jobs(1)
+    token = web.send("POST", "/jobs/dequeue").json["lease_token"]
+    body = {"lease_token": token, "parked": "unknown argument", "unfit_payload": True, "enqueue": [{}]}
+    reply = web.send("POST", "/jobs/1/release", body)
+    assert (reply.json["pointer"], counts(web)) == ("/unfit_payload", (0, 1))
