@@ -28,8 +28,8 @@ PROGRAM: Final = "cqueue-test-node"
 _NO_WORKER_S: Final = 3.0
 """How long `result` waits for a worker that the test may have just started, before it reports that none runs."""
 _INSTALL: Final = (
-    f"run `pip install cqueue-server=={__version__}`, or to leave your own libraries as they are,"
-    f" `pipx install --force cqueue-server=={__version__}`"
+    "run `pip install .` in cqueue's checkout, or `pipx install --force .` to leave your own libraries as they are."
+    f" If you have an index of your own, install cqueue-server=={__version__}"
 )
 
 
