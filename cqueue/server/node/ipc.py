@@ -164,7 +164,7 @@ class Member(Struct, frozen=True, omit_defaults=True):
 
     id: NodeId
     state: Annotated[str, _one_of("self", "connected", "disconnected")]
-    version: Annotated[str, Meta(examples=["2.0.0"])] | None = None
+    version: Annotated[str, Meta(examples=["3.0.0"])] | None = None
     level_max: Level | None = None
 
 

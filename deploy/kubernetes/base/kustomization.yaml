@@ -9,4 +9,4 @@ resources:
   - network.yaml
 images:
   - name: cqueue # an overlay says with `newName` which registry has it
-    newTag: 2.0.0
+    newTag: 3.0.0
