@@ -2,6 +2,9 @@
 
 import copy
 import pickle
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -51,6 +54,23 @@ def test_an_item_that_is_put_back_lets_the_others_pass():
         popped.append(names.pop())
         names.add(popped[-1])
     assert popped == ["app", "lib", "zlib"] * 2
+
+
+def test_threads_can_share_a_stable_set_as_their_list_of_work(request):
+    urls = StableSet(map(str, range(8_000)))
+
+    def crawl(_thread):
+        popped = []
+        for _ in range(2_000):
+            popped.append(urls.pop())
+            urls.add(f"{popped[-1]}/next")
+        return popped
+
+    request.addfinalizer(partial(sys.setswitchinterval, sys.getswitchinterval()))
+    sys.setswitchinterval(1e-4)
+    with ThreadPoolExecutor(8) as pool:
+        crawled = set().union(*pool.map(crawl, range(8)))
+    assert (len(crawled), len(urls)) == (16_000, 8_000)
 
 
 @pytest.mark.parametrize(("stable", "plain"), [(StableSet, set), (StableFrozenset, frozenset)])

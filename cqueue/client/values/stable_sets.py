@@ -26,7 +26,8 @@ class StableSet(set[Any]):
         while self._order and self._order[-1] not in self:
             self._order.pop()
         if not self._order:  # so that emptying the set takes linear time, also after strings were added
-            self._order = sorted([item for item in set.__iter__(self) if type(item) is str], reverse=True)
+            items = self.copy()  # Another thread may add an item meanwhile.
+            self._order = sorted([item for item in items if type(item) is str], reverse=True)
         return chain(filter(self.__contains__, reversed(self._order)), self._added())
 
     def _added(self) -> Iterator[Any]:
@@ -35,11 +36,14 @@ class StableSet(set[Any]):
     def pop(self) -> Any:
         """Remove and return the first item. If it is added again, the other sorted items come before it."""
         for item in self:
-            self.remove(item)
+            try:
+                self.remove(item)
+            except KeyError:  # Another thread has taken the item.
+                continue
             if self._order:
                 self._order.pop()
             return item
-        raise KeyError("pop from an empty set")
+        return super().pop()  # The set is empty, unless other threads have changed it.
 
     def __repr__(self) -> str:
         return repr(set(self))
