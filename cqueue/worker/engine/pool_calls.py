@@ -38,8 +38,11 @@ def _check_new_job(job: object) -> None:
     """End the current attempt if it sends the placeholder of an unsaved text in a job, message or answer."""
     attempt = caller.get(None)
     steps = None if attempt is None else attempt.run.steps
-    if steps is not None and steps.unsaved.printed and not steps.flow.is_over:
-        steps.unsaved.check(job if isinstance(job, bytes) else encode(job))
+    if steps is None or not steps.unsaved.printed or steps.flow.is_over:
+        return
+    if type(job) is dict:  # The `depends_on` of a task's call may have handles, which cannot be encoded.
+        job = {name: value for name, value in job.items() if name != "depends_on"}
+    steps.unsaved.check(job if isinstance(job, bytes) else encode(job))
 
 
 def of_caller() -> PoolCalls | None:

@@ -304,8 +304,9 @@ def test_a_step_that_only_logs_a_text_that_was_not_saved_does_its_work(q, caplog
         lambda text, notify: context().enqueue_next([notify.call(text)]),
         lambda text, notify: notify.using(unique_key="7").call("").send("url", text).id,
         lambda text, notify: notify.app.client.answer(1, "url", text).id,
+        lambda text, notify: notify.using(depends_on=[notify.handle(1)]).enqueue(text).id,
     ],
-    ids=["step", "nested", "name", "task", "client", "child", "plain child", "next job", "message", "answer"],
+    ids=["step", "nested", "name", "task", "client", "child", "plain child", "next job", "message", "answer", "later"],
 )
 @pytest.mark.parametrize("name", ["advice", "token"])
 def test_a_string_with_a_placeholder_parks_the_job_before_it_is_passed_on(q, use, name):
@@ -320,6 +321,17 @@ def test_a_printed_placeholder_does_not_stop_other_steps(q):
         return context().step("tell", lambda text: notify.enqueue(text).id, f"failed: {error}")
 
     assert replayed_job(q, use).status == "CONCLUDED"
+
+
+def test_a_printed_placeholder_does_not_stop_a_call_that_depends_on_a_handle(q):
+    def tell_twice(notify):
+        return notify.using(depends_on=[notify.enqueue("first")]).enqueue("second")
+
+    def use(error, notify):
+        context().log(f"failed: {error.advice}")
+        return context().step("tell", tell_twice, notify)
+
+    assert (replayed_job(q, use).status, q.count_jobs()) == ("CONCLUDED", 3)
 
 
 def assert_dead_of(job, name):
