@@ -42,11 +42,17 @@ def wrap_executors(loop: Any, default: Executor, wrap: Callable[[Executor], Exec
     vars(loop)["run_in_executor"] = run_in_executor
 
 
-def report_tasks(loop: Any, report: Callable[[asyncio.Task[Any]], None]) -> None:
-    """Call `report` with each new task of a loop. A task factory would not do, because a program may set its own."""
+def report_tasks(
+    loop: Any, announce: Callable[[str | None], None], report: Callable[[asyncio.Task[Any]], None]
+) -> None:
+    """Call `announce` with the name of each new task of a loop, and then `report` with the task.
+
+    An eager task begins in between. A task factory would not do, because a program may set its own.
+    """
     create = type(loop).create_task
 
     def create_task(coro: Any, **options: Any) -> Any:
+        announce(options.get("name"))
         task = create(loop, coro, **options)
         report(task)
         return task

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from cqueue.client.requests.inherited_tags import job_checks
 from cqueue.client.values.values import encode
+from cqueue.patches.event_loops import running_loop
 from cqueue.patches.pools import PoolCalls, record_calls
 from cqueue.patches.threads import report_threads
 from cqueue.worker.engine.attempts import Attempt
@@ -57,6 +58,16 @@ def of_caller() -> PoolCalls | None:
     return attempt.pool_calls
 
 
+def record_creator(new_name: str | None) -> None:
+    """Record the task of a handler that is about to create a task. An eager task may call a step immediately."""
+    attempt = caller.get(None)
+    if attempt is None or inside.get() is not None or new_name == HANDLER_THREADS:
+        return
+    creator = asyncio.current_task() if running_loop() else None
+    if creator is not None:
+        attempt.run.live_branches().add_task(creator)
+
+
 def record_task(task: asyncio.Task[Any]) -> None:
     """Record a new asyncio task as a branch, if a task of a handler has created it outside of steps."""
     attempt = caller.get(None)
@@ -65,7 +76,6 @@ def record_task(task: asyncio.Task[Any]) -> None:
     creator = asyncio.current_task(task.get_loop())
     if creator is not None and task.get_name() != HANDLER_THREADS:
         branches = attempt.run.live_branches()
-        branches.add_task(creator)
         branches.add_task(task)
         branches.note_start(task)
         attempt.run.note_new_task()

@@ -551,6 +551,23 @@ def test_a_task_that_waits_with_a_timeout_may_still_reach_its_stored_step(work, 
     assert work(handler).status == "CONCLUDED"
 
 
+@pytest.mark.parametrize("has_factory", [False, True])
+def test_an_eager_task_may_begin_a_step_before_its_sibling_exists(work, effects, has_factory):
+    async def handler(_job, context):
+        loop = asyncio.get_running_loop()
+        options = {} if has_factory else {"eager_start": True}
+        loop.set_task_factory(asyncio.eager_task_factory if has_factory else None)
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(context.step_async("down", int), **options)
+                group.create_task(context.step_async("car", int), **options)
+        finally:
+            loop.set_task_factory(None)
+
+    work(doing(effects, "car down"))
+    assert work(handler).status == "CONCLUDED"
+
+
 def test_an_old_error_lets_no_task_group_cancel_a_refund(work, effects):
     async def handler(_job, context):
         async def hotel():
