@@ -5,6 +5,8 @@ dies. The demo runs in another child; its counts stay on the last line. A single
 output, signals and commands for the clock.
 """
 
+from __future__ import annotations  # msgspec 0.20 evaluates the annotations of a struct as it is defined
+
 import mmap
 import os
 import re

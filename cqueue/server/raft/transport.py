@@ -8,6 +8,8 @@ missing in between. Connections that are not authenticated get little memory, ti
 (docs/contributing/links.md).
 """
 
+from __future__ import annotations  # msgspec 0.20 evaluates the annotations of a struct as it is defined
+
 import errno
 import ipaddress
 import os

@@ -4,6 +4,8 @@ A worker states its load with each request, and checks in while it holds jobs. I
 other members. None of this is in the log: a wrong or lost record makes the spread of jobs less even, and nothing else.
 """
 
+from __future__ import annotations  # msgspec 0.20 evaluates the annotations of a struct as it is defined
+
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from itertools import islice

@@ -10,6 +10,8 @@ The HTTP API (`web`) validates requests, with narrower limits. The limits here a
 relies on: an entry with a value outside them cannot be decoded.
 """
 
+from __future__ import annotations  # msgspec 0.20 evaluates the annotations of a struct as it is defined
+
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Literal
