@@ -2,32 +2,17 @@
 
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
 from contextvars import Context, ContextVar, Token, copy_context
 from functools import cache, partial
+from importlib import import_module
 from types import MethodType
 from typing import Any, Final
 
 _OWN: Final = "cqueue_"
 """How the names of the context variables start that belong to a job."""
-
-
-class _OfThread(threading.local):
-    """The one context of all calls in a pool's thread, so that a call can reset what an earlier call has set."""
-
-    def __init__(self) -> None:
-        self.context: Context | None = None
-
-    def own_context(self) -> Context:
-        """A context without cqueue's variables, because a variable cannot be removed from the thread's context."""
-        if self.context is None:
-            self.context = Context()
-            self.context.run(_set_variables, copy_context(), own=False)
-        return self.context
-
-
-_thread: Final = _OfThread()
 
 
 @cache
@@ -53,7 +38,24 @@ def follow_callers_in_pools() -> None:
     A pool's thread would otherwise keep those of the job that has started it. The program's variables stay as they are.
     """
     if sys.flags.thread_inherit_context:
+        _record_inherited_variables()
         _bind_calls(lambda function: partial(_call_for, copy_context(), function))
+
+
+def _record_inherited_variables() -> None:
+    """Give each new thread of a pool the tokens of cqueue's variables, because only a token can remove a variable."""
+    targets = (import_module("concurrent.futures.thread")._worker, import_module("multiprocessing.pool").worker)
+    start = threading.Thread.start
+
+    def start_with_tokens(thread: Any) -> None:
+        if getattr(thread, "_target", None) in targets:
+            inherited = copy_context()
+            thread._context = Context()
+            thread._context.run(_set_variables, inherited, own=False)
+            thread.cqueue_tokens = thread._context.run(_set_variables, inherited, own=True)
+        start(thread)
+
+    threading.Thread.start = start_with_tokens  # type: ignore[method-assign,assignment]
 
 
 def _bind_calls(bind: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
@@ -86,13 +88,35 @@ def _has_own_interpreters(pool: ThreadPoolExecutor) -> bool:
 
 def _call_for[T](caller: Context, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
     """Call a function with cqueue's variables of `caller`, and with all other variables of this thread."""
-    context = _thread.own_context()
-    tokens = context.run(_set_variables, caller, own=True)
+    with _without_inherited_variables():
+        tokens = _set_variables(caller, own=True)
+        try:
+            return function(*args, **kwargs)
+        finally:
+            _reset(tokens)
+
+
+@contextmanager
+def _without_inherited_variables() -> Iterator[None]:
+    """Hide the job that has started this thread. A pool's initializer and callbacks run outside, and still see it."""
+    thread: Any = threading.current_thread()
+    inherited = copy_context()
     try:
-        return context.run(function, *args, **kwargs)
+        _reset(thread.cqueue_tokens)
+    except AttributeError, ValueError:  # The thread is older than the worker, or a library has entered another context.
+        is_hidden = False
+    else:
+        is_hidden = True
+    try:
+        yield
     finally:
-        for token in tokens:
-            context.run(token.var.reset, token)
+        if is_hidden:
+            thread.cqueue_tokens = _set_variables(inherited, own=True)
+
+
+def _reset(tokens: list[Token[Any]]) -> None:
+    for token in tokens:
+        token.var.reset(token)
 
 
 def _set_variables(source: Context, *, own: bool) -> list[Token[Any]]:

@@ -74,6 +74,42 @@ def look():
 def bill():
     return CALL
 """
+OWN_POOL = """
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from cqueue import App, context
+
+app = App()
+
+@app.task(max_attempts=1)
+def bill():
+    seen, may_end = [], threading.Event()
+    look = lambda *_: seen.append(context().job.id)
+    with ThreadPoolExecutor(1, initializer=look) as pool:
+        pool.submit(may_end.wait)
+        pool.submit(look).add_done_callback(look)
+        may_end.set()
+    return seen
+"""
+TRACED_POOL = """
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from cqueue import App, context
+
+app, executor, trace = App(), ThreadPoolExecutor(1), ContextVar("trace")
+submit = ThreadPoolExecutor.submit
+
+def in_trace(value, function, *args):
+    with trace.set(value):
+        return function(*args)
+
+ThreadPoolExecutor.submit = lambda pool, *call: submit(pool, in_trace, trace.get(None), *call)
+
+@app.task(max_attempts=1)
+def bill():
+    with trace.set(context().job.id):
+        return executor.submit(lambda: [context().job.id, trace.get()]).result()
+"""
 
 
 @pytest.fixture
@@ -113,6 +149,17 @@ def test_a_call_in_a_shared_pool_has_its_own_job_and_the_variables_of_its_thread
     )
     assert worker.wait(START_S) == 0
     assert [q.get(job).result for job in jobs] == [[1, 1], [2, 2]]
+
+
+@pytest.mark.parametrize(("tasks", "count"), [(TRACED_POOL, 2), (OWN_POOL, 3)], ids=["wrapped submit", "callbacks"])
+def test_the_code_around_a_call_in_a_pool_keeps_its_variables(q, python, start_command, tmp_path, *, tasks, count):
+    """Sentry and OpenTelemetry wrap `submit` before the worker starts."""
+    (tmp_path / "tasks.py").write_text(tasks)
+    jobs = [q.enqueue(type="bill") for _ in range(2)]
+    variables = {"PYTHON_THREAD_INHERIT_CONTEXT": "1", "CQUEUE_NODE": q.address, "PYTHONPATH": str(tmp_path)}
+    worker = start_command([python, "-m", "cqueue", "worker", "tasks:app", "--until-empty"], variables)
+    assert worker.wait(START_S) == 0
+    assert [q.get(job).result for job in jobs] == [[1] * count, [2] * count]
 
 
 @pytest.mark.parametrize("home", ["shop", "bank"])
