@@ -9,6 +9,7 @@ import asyncio
 import gc
 import sys
 import threading
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
 from functools import cached_property
@@ -29,6 +30,8 @@ from cqueue.worker.processes.held_jobs import FRAMES_BYTES_MAX
 END_FRAMES: Final = 12
 """A long stack keeps so many frames at each end, and the innermost frame of own code."""
 STACKS_MAX: Final = 5
+ALIKE_TASKS_MAX: Final = 100
+"""How many tasks are read of those that wait in the same functions. A stop of the handler waits for the reading."""
 BRANCH: Final = "  and in a branch:"
 
 _FRAME_AND_AWAITED: Final[dict[type, Callable[[Any], tuple[FrameType | None, object]]]] = {
@@ -85,7 +88,8 @@ class Frames:
         thread = attempt.batch.thread if isinstance(attempt.batch, BatchRun) else attempt.thread
         stack = _stack_above(self._threads.get(thread))
         yield stack
-        awaiting = map(_stack_of_task, [*self._tasks.get(attempt.batch or attempt, ()), *_tasks_of_loops_in(stack)])
+        tasks = [*self._tasks.get(attempt.batch or attempt, ()), *_tasks_of_loops_in(stack)]
+        awaiting = map(_stack_of_task, _sample_of(tasks))
         yield from sorted(awaiting, key=lambda each: not any(map(_calls_handler, each[:1])))
         if attempt.pool_calls is not None:
             for call in attempt.pool_calls.unfinished():
@@ -112,6 +116,21 @@ def _tasks_of_loops_in(stack: Sequence[FrameType]) -> Iterator[asyncio.Task[Any]
     for frame in stack:
         if frame.f_code is _RUNS_LOOP and (loop := frame.f_locals.get("self")):
             yield from asyncio.all_tasks(loop)
+
+
+def _sample_of(tasks: Sequence[asyncio.Task[Any]]) -> Sequence[asyncio.Task[Any]]:
+    """Thin out a large fan-out, but keep the few tasks that wait elsewhere, such as the holders of its semaphore."""
+    if len(tasks) <= ALIKE_TASKS_MAX:
+        return tasks
+    alike: defaultdict[tuple[int, ...], list[asyncio.Task[Any]]] = defaultdict(list)
+    for task in tasks:
+        functions = []
+        awaited: object = task.get_coro()
+        while type(awaited) is CoroutineType:
+            functions.append(id(awaited.cr_code))
+            awaited = awaited.cr_await
+        alike[tuple(functions)].append(task)
+    return [task for group in alike.values() for task in group[:ALIKE_TASKS_MAX]]
 
 
 def _stack_of_task(task: asyncio.Task[Any]) -> list[FrameType]:

@@ -14,6 +14,7 @@ from cqueue import App, Client, Encryption
 from cqueue.cli import output
 from cqueue.cli.inspection.show import explain
 from cqueue.text.error_lines import failure_id, last_line
+from cqueue.worker.engine import frames as engine_frames
 from cqueue.worker.engine.frames import BRANCH, Frames
 from cqueue.worker.engine.lease_keeper import HANDED_BACK
 from cqueue.worker.engine.locations import HEADINGS
@@ -202,6 +203,33 @@ def test_the_branches_of_a_batch_are_read_once_for_all_its_jobs_and_follow_its_f
         assert all_wait.wait(END_S)
     assert len(reads) == 1
     assert lines_of(q, jobs[-1])[1].endswith("in send")
+
+
+def test_a_large_fan_out_is_sampled_and_still_shows_the_one_task_that_waits_elsewhere(q, monkeypatch):
+    """Reading every task delayed the stop until the handler counted as hung."""
+    app, reads, all_wait = App(), [], threading.Event()
+    stack_of_task = engine_frames._stack_of_task
+    monkeypatch.setattr(engine_frames, "_stack_of_task", lambda task: reads.append(1) or stack_of_task(task))
+
+    async def call_service():
+        await asyncio.Event().wait()
+
+    async def post(item):
+        if item == 1_999:
+            all_wait.set()
+            await call_service()
+        await asyncio.Event().wait()
+
+    @app.task
+    async def send() -> None:
+        await asyncio.gather(*map(post, range(2_000)))
+
+    job = send.enqueue().id
+    with running(app.worker(grace_s=0)):
+        assert all_wait.wait(END_S)
+    assert len(reads) <= engine_frames.ALIKE_TASKS_MAX + 2
+    assert lines_of(q, job)[1].endswith("in send")
+    assert any(line.endswith("in call_service") for line in lines_of(q, job))
 
 
 def test_a_coroutine_that_blocks_its_loop_and_one_that_waits_have_their_own_places(q, start_worker, monkeypatch):
