@@ -8,12 +8,16 @@ const USER_AND_PASSWORD = /(:\/\/)[^/\s:"]*:(?![0-9]+[/?#])(?:[^/\s"]*|[^\s":@]+
 const USER = /(:\/\/)[^/\s:"@?#]+(?=@)/g;
 
 const LONG_VALUE = /([?&][^\s=&?#]+=)[^\s&#'"<>\\]{16,}/g;
-const NAMED_VALUE = new RegExp(String.raw`([?&#][\w.[%-]{0,40}${SECRET_NAME}(?:\]|%5D)?=)[^\s&#'"<>\\]+`, "gi");
+const NAMED_VALUE = new RegExp(
+  String.raw`([?&#](?:amp;)?[\w.[%-]{0,40}${SECRET_NAME}(?:\]|%5D)?=)[^\s&#'"<>\\]+`,
+  "gi",
+);
 const NAMED_PROPERTY = new RegExp(
   String.raw`(; ?[\w.-]{0,40}${SECRET_NAME}=)(?:\{[^{}\n]*\}|'[^'\n]*'(?=;)|"[^"\n]*"(?=;)|[^\s;'"\\]+)`,
   "gi",
 );
 const KEYWORD_PASSWORD = /(=[^\s=,]+ password=)(?:'[^'\n]*'|[^\s'"\\]+)/g;
+const PASSWORD_VARIABLE = /(PASSWORD=)(?:'[^'\n]*'|"[^"\n]*"|[^\s'"\\]+)/g;
 
 const INPUT = /(, input_value=)(?!(?:'[^']{0,7}'|[^'{[(]{1,7}), input_type=)[\s\S]{1,200}?(?=, input_type=)/g;
 const NAMED_INPUT = new RegExp(
@@ -32,6 +36,7 @@ export function masked(text: string): string {
   let shown = text;
   if (shown.includes("@")) shown = hidden(shown, USER_AND_PASSWORD, USER);
   if (shown.includes("=")) shown = hidden(shown, LONG_VALUE, NAMED_VALUE, NAMED_PROPERTY, KEYWORD_PASSWORD);
+  if (shown.includes("PASSWORD=")) shown = hidden(shown, PASSWORD_VARIABLE);
   if (shown.includes(", input_value=")) shown = hidden(shown, INPUT, NAMED_INPUT);
   return shown.replace(PATH, (_, start: string, path: string) => start + withoutKeys(path));
 }
