@@ -121,6 +121,43 @@ def test_errors_name_their_cause(start: Start, tmp_path: Path, arguments: list[s
     assert worker.log.count("  File ") == (code == 1)
 
 
+LEAKS = """
+import sys, threading, warnings
+from cqueue import App
+
+app = App()
+
+def connect():
+    raise OSError("no postgres://ann:" + "hunter2@db")
+
+@app.task
+def leak():
+    warnings.warn("slow postgres://ann:" + "hunter2@db")
+    for target in (connect, sys.exit):
+        thread = threading.Thread(target=target, name="sync")
+        thread.start()
+        thread.join()
+"""
+
+
+@pytest.mark.parametrize(
+    ("ending", "code", "shown"),
+    [
+        ("", 0, ["UserWarning: slow postgres://***@db", "in thread sync:\nTraceback", "OSError: no postgres://***@db"]),
+        ("threading.excepthook = lambda failure: print('own hook')", 0, ["own hook"]),
+        ("connect()", 1, ["OSError: no postgres://***@db"]),
+    ],
+    ids=["task", "own hook", "import"],
+)
+def test_warnings_and_uncaught_errors_are_masked(start, q, tmp_path, *, ending, code, shown) -> None:
+    (tmp_path / "leaks.py").write_text(LEAKS + ending)
+    q.enqueue(type="leak")
+    worker = start("leaks:app", "--until-empty")
+    assert worker.wait(END_S) == code
+    assert [text for text in shown if text not in worker.log] == []
+    assert [text for text in ("ann:hunter2", "SystemExit") if text in worker.log] == []
+
+
 @pytest.mark.parametrize(
     ("limit", "mib", "jobs"),
     [
