@@ -2,6 +2,8 @@
 
 import asyncio
 import gc
+import subprocess
+import sys
 from contextlib import suppress
 
 import flask
@@ -12,6 +14,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 
 from cqueue import App
 from cqueue.sqlalchemy import add_tables
+from tests.harness.processes import START_S, environment
 
 
 class Base(DeclarativeBase):
@@ -161,3 +164,26 @@ def test_a_call_waits_for_a_transaction_that_has_made_a_temporary_table(engine):
     scoped.execute(text("CREATE TEMP TABLE staged AS SELECT 1"))
     assert not welcome.enqueue().is_sent
     scoped.remove()
+
+
+FIRST_APP_IN_A_LISTENER = """
+from sqlalchemy import event
+from sqlalchemy.orm import sessionmaker
+
+from cqueue import App
+
+factory = sessionmaker()
+
+@event.listens_for(factory, "after_commit")
+def send(session):
+    App().task(name="welcome")(lambda: None).using(on_commit=session).enqueue()
+
+factory().commit()
+"""
+
+
+@pytest.mark.processes
+def test_a_listener_of_a_commit_may_import_the_tasks(q):
+    command = [sys.executable, "-c", FIRST_APP_IN_A_LISTENER]
+    subprocess.run(command, env=environment(CQUEUE_NODE=q.address), timeout=START_S, check=True)
+    assert q.count_jobs() == 1
