@@ -6,7 +6,8 @@ from typing import Annotated
 
 import httpx
 import uvicorn
-from fastapi import Depends, FastAPI, HTTPException
+from fastapi import Depends, FastAPI, HTTPException, Request
+from fastapi.responses import Response
 from fastapi.testclient import TestClient
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
@@ -44,6 +45,61 @@ async def awaited(session: Annotated[AsyncSession, Depends(get_async_session)], 
         raise HTTPException(status)
 
 
+class ClosesSession:
+    """Middleware in plain ASGI."""
+
+    def __init__(self, app):
+        self.app = app
+
+    async def __call__(self, scope, receive, send):
+        async with AsyncSession() as scope["session"]:
+            await self.app(scope, receive, send)
+
+
+async def close_session(request, call_next):
+    with Session() as request.scope["session"]:
+        try:
+            return await call_next(request)
+        except ValueError:
+            return Response(status_code=503)
+
+
+def end(status):
+    if status == 403:
+        raise HTTPException(status)
+    if status in {409, 503}:
+        raise KeyError if status == 409 else ValueError
+    return Response(status_code=status)
+
+
+with_function, with_class = FastAPI(), FastAPI()
+with_function.middleware("http")(close_session)
+with_class.add_middleware(ClosesSession)
+for each in (with_function, with_class):
+    each.add_exception_handler(KeyError, lambda _request, _error: Response(status_code=409))
+
+
+@with_function.post("/")
+def behind_function(request: Request, status: int):
+    request.scope["session"].commit()
+    welcome.using(on_commit=request.scope["session"]).enqueue()
+    return end(status)
+
+
+@with_class.post("/")
+async def behind_class(request: Request, status: int):
+    await request.scope["session"].commit()
+    await welcome.using(on_commit=request.scope["session"]).enqueue_async()
+    return end(status)
+
+
+def outcome(application, status):
+    try:
+        return TestClient(application).post(f"/?status={status}").status_code
+    except RuntimeError as error:
+        return "dropped" if DROPPED in str(error) else error
+
+
 def is_raised(route):
     try:
         TestClient(app).post(f"/{route}")
@@ -67,6 +123,8 @@ async def is_logged(route):
     return any(DROPPED in handler.format(record) for record in records)
 
 
+print(*(outcome(with_function, status) for status in (403, 409, 503, 200, 401)))
+print(*(outcome(with_class, status) for status in (403, 409, 200, 401)))
 for each in ("plain", "async"):
     status = TestClient(app).post(f"/{each}?status=404").status_code
     print(each, is_raised(each), asyncio.run(is_logged(each)), status)
