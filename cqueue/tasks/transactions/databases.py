@@ -72,6 +72,9 @@ class AppDatabase(Protocol):
     def check(self, function: Callable[..., Any]) -> str | None:
         """Say why a step with this function cannot begin here, as the rest of a sentence; None if it can."""
 
+    def beside_session(self, refuse: Refuse) -> AbstractContextManager[None]:
+        """Surround a step. Refuse it if the caller's own session has writes, and let that session see its rows."""
+
     def begin(self, refuse: Refuse) -> AbstractContextManager[Transaction]:
         """Open a transaction that commits at the end of the block, and rolls back after an exception."""
 

@@ -72,13 +72,20 @@ class EngineDatabase:
         """See `AppDatabase`."""
         if not self.is_async and is_async(function):
             return "has an `async def` function, which needs an AsyncEngine as the App's `engine`"
-        outer = self._outer_session()
+        return None
+
+    @contextmanager
+    def beside_session(self, refuse: Refuse) -> Iterator[None]:
+        """See `AppDatabase`."""
+        outer = None if self._scoped is None else sessions.current_of(self._scoped)
         if outer is not None and sessions.has_uncommitted_writes_to(outer, self._engine):
-            return (
+            raise refuse(
                 "has not run, because the App's scoped session has uncommitted writes, which the step would not commit,"
                 " and whose locks could block it. Make these writes inside the step"
             )
-        return None
+        yield
+        if outer is not None and outer.expire_on_commit:
+            sessions.expire_unchanged(outer)  # as its own commit would, or later queries would return the old rows
 
     @contextmanager
     def begin(self, refuse: Refuse) -> Iterator[_Transaction]:
@@ -88,13 +95,6 @@ class EngineDatabase:
         plain: Session = getattr(session, "sync_session", session)
         with plain, plain.begin():
             yield _Transaction(session, plain, self._scoped, refuse)
-        outer = self._outer_session()
-        if outer is not None and outer.expire_on_commit and not sessions.has_uncommitted_writes(outer):
-            outer.expire_all()  # as its own commit would, or later queries would return the rows from before the step
-
-    def _outer_session(self) -> Session | None:
-        """The session that the task has outside of the step."""
-        return None if self._scoped is None else sessions.current_of(self._scoped)
 
     def from_async[T](self, function: Callable[[], T]) -> Awaitable[T]:
         """See `AppDatabase`."""

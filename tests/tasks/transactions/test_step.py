@@ -401,3 +401,87 @@ def test_writes_that_cannot_block_a_step_are_allowed_in_the_session_around_it(q,
     handle = pay.enqueue()
     q.run_due(app)
     assert (handle.status(), count(engine), count(outer_engine, "orders")) == ("CONCLUDED", 1, 1)
+
+
+def pay_order(session):
+    session.get(Order, 1).state = "paid"
+
+
+@pytest.fixture
+def order(engine):
+    Orders.metadata.create_all(engine)
+    with Session(engine) as session, session.begin():
+        session.add(Order(id=1))
+
+
+@pytest.mark.usefixtures("order")
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_step_in_a_thread_checks_and_expires_the_session_of_the_event_loop(q, engine, is_changed):
+    scoped = scoped_session(sessionmaker(engine))
+    app = App(engine=engine, on_commit=scoped)
+
+    @app.task
+    async def pay():
+        loaded = scoped.get(Order, 1)
+        if is_changed:
+            loaded.state = "seen"
+        await context().transaction_async("book", pay_order)
+        return loaded.state
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    if is_changed:
+        assert (handle.status(), "scoped session has uncommitted" in handle.job().errors[0].error) == ("DEAD", True)
+    else:
+        assert handle.result() == "paid"
+
+
+class Note(Orders):
+    __tablename__ = "notes"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    text: Mapped[str] = mapped_column(default="")
+
+
+@pytest.mark.usefixtures("order")
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_a_session_with_writes_to_another_database_keeps_them_and_sees_the_step(q, engine, cleanup, is_flushed):
+    other = create_engine(f"{engine.url}.other")
+    cleanup.callback(other.dispose)
+    Orders.metadata.create_all(other)
+    scoped = scoped_session(sessionmaker(engine, binds={Note: other}))
+    app = App(engine=engine, on_commit=scoped)
+
+    @app.task
+    def pay():
+        scoped.add(note := Note())
+        scoped.commit()
+        loaded = scoped.get(Order, 1)
+        note.text = "changed"
+        if is_flushed:
+            scoped.flush()
+        context().transaction("book", pay_order)
+        return [loaded.state, note.text]
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    assert handle.result() == ["paid", "changed"]
+
+
+@pytest.mark.usefixtures("order")
+def test_a_session_that_reads_from_a_replica_is_asked_where_it_writes(q, engine):
+    class Routing(Session):
+        def get_bind(self, mapper=None, clause=None):  # noqa: ARG002 - as in SQLAlchemy's recipe
+            assert mapper.class_ is Order
+            return engine if self._flushing else create_engine("sqlite://")
+
+    scoped = scoped_session(sessionmaker(class_=Routing))
+    app = App(engine=sessionmaker(engine), on_commit=scoped)
+
+    @app.task
+    def pay():
+        scoped.add(Order(id=2))
+        context().transaction("book", pay_order)
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    assert (handle.status(), "scoped session has uncommitted" in handle.job().errors[0].error) == ("DEAD", True)
