@@ -485,3 +485,19 @@ def test_a_session_that_reads_from_a_replica_is_asked_where_it_writes(q, engine)
     handle = pay.enqueue()
     q.run_due(app)
     assert (handle.status(), "scoped session has uncommitted" in handle.job().errors[0].error) == ("DEAD", True)
+
+
+@pytest.mark.parametrize(("then", "status"), [("SELECT 1", "CONCLUDED"), ("DELETE FROM bookings", "DEAD")])
+def test_the_session_around_a_step_may_create_a_temporary_table(q, engine, then, status):
+    scoped = scoped_session(sessionmaker(engine))
+    app = App(engine=engine, on_commit=scoped)
+
+    @app.task
+    def pay():
+        for statement in ("CREATE TEMP TABLE first AS SELECT 1", then, "CREATE TEMP TABLE second AS SELECT 1"):
+            scoped.execute(text(statement))
+        context().transaction("book", book)
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    assert handle.status() == status
