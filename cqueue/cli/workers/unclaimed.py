@@ -8,6 +8,7 @@ from typing import Final
 from cqueue.client.job_fields import APP_TAG
 from cqueue.client.models import Schedule
 from cqueue.client.requests.queue_settings import QueueSettings
+from cqueue.tasks.outbox_jobs import RELAY_QUEUE
 from cqueue.tasks.schedules import NAME_DEFAULT
 from cqueue.worker.checking.claims import Claims
 from cqueue.worker.checking.findings import Finding, Group
@@ -69,9 +70,9 @@ def _advice_for(schedule: Schedule, claims: Claims) -> str | None:
 
 def of_queues(claims: Claims, settings: Mapping[str, QueueSettings], counts: Mapping[str, int]) -> Iterator[Group]:
     """The queues with jobs or limits that the worker does not take, except those that need no worker."""
-    for_dead_letters = {each.dead_letter_queue for each in settings.values()}
+    only_stores = {RELAY_QUEUE, *(each.dead_letter_queue for each in settings.values())}
     for name, own in sorted(settings.items()):
-        needs_no_worker = name in for_dead_letters or own.push_url or name.endswith(".transient")
+        needs_no_worker = name in only_stores or own.push_url or name.endswith(".transient")
         if needs_no_worker or name in claims.queues:
             continue
         has = [f"the limit {limit}" for limit in _LIMITS if getattr(own, limit)]

@@ -339,6 +339,12 @@ def test_a_named_queue_that_the_code_has_left_is_unclaimed(
     assert at(q, *words, "--strict").exit_code == 0
 
 
+def test_the_markers_of_an_outbox_pass_a_strict_check(q: LocalQueue, module: ModuleType) -> None:
+    q.enqueue(type="marker", queue="cqueue-relay", delay_seconds=3_600)
+    vars(module)["app"] = app_of(released)
+    assert at(q, "check", "checked_shop:app", "--strict").exit_code == 0
+
+
 def test_a_queue_that_the_code_and_the_pipeline_have_renamed_is_unclaimed(
     q: LocalQueue, module: ModuleType, wording
 ) -> None:
