@@ -151,7 +151,10 @@ def _index_details(state: State, jobs: list[Job]) -> None:
     for job in jobs:
         if (details := job.details) is None:
             continue
-        texts += (details.tags, details.attributes, details.unique, details.order)
+        if details.tags or details.attributes:
+            texts += (details.tags, details.attributes)
+        if details.order is not None:
+            texts.append(details.order.key)
         if details.origin is not None:
             state.children.note(job)
             if job.status == QUEUED and job.group_keys is None:  # `make_ready` counts the jobs with keys
@@ -159,6 +162,7 @@ def _index_details(state: State, jobs: list[Job]) -> None:
         if details.creator_id:
             state.link_creator(job.id, details.creator_id)
         if details.unique is not None:
+            texts.append(details.unique.key)
             state.uniques.take_for(job, details.unique, state.now_ms)
             for older in state.uniques.leased(job.queue, details.unique.key):
                 state.jobs[older].with_details().superseded_by = job.id

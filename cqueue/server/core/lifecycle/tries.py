@@ -33,14 +33,12 @@ def fail_attempt(state: State, job: Job, reported_ms: int | None) -> None:
         run_ms = run_ms_of(job, state.now_ms, reported_ms)
         job.details = details = Details()
         details.tries = Tries(
-            run_ms=run_ms,
-            lease_token=job.lease_token,
-            is_partial=False,
+            run_ms,
+            job.lease_token,
             has_failed=True,
             is_failing=True,
             failures=1,
             since_ms=state.now_ms,
-            step="",
             by_status=by_status,
         )
         return

@@ -149,14 +149,18 @@ def _footprint(jobs: Sequence[Job]) -> tuple[int, int, int, int]:
             beyond += GROUP_KEYS_BYTES + len(keys.fairness + keys.limit + keys.shared)
         if (details := job.details) is None:
             continue
-        times, order = (1 if details.run_at_ms > 0 else 0) + (1 if details.expires_ms > 0 else 0), details.order
+        times, order = 0, details.order
+        if details.run_at_ms or details.expires_ms:
+            times = (details.run_at_ms > 0) + (details.expires_ms > 0)
         # Hot path: with names for the two long conditions of this loop, each job takes about 50 more bytecodes.
         if times or order is not None or details.unique is not None or details.tags or details.attributes:
             beyond += _options_bytes(details, times, "" if order is None else order.key)
         if details.changes:
             beyond += len(details.changes) * CHANGE_BYTES
             histories += 1
-        beyond += job.output_bytes + (CHILD_BYTES if details.origin is not None or details.creator_id else 0)
+        beyond += job.output_bytes
+        if details.origin is not None or details.creator_id:
+            beyond += CHILD_BYTES
         if details.log is not None:
             beyond += len(details.log.lines) * LOG_LINE_BYTES
             later += sum([wide_bytes(line.text) for line in details.log.lines])
@@ -277,7 +281,8 @@ def carried(job: Job) -> int:
     """The bytes of a job's variable data, such as payload, result, tags and errors, which it adds to an answer."""
     taken = len(job.payload) if job.result is None else len(job.payload) + len(job.result)
     if (details := job.details) is not None:
-        taken += 0 if details.note is None else len(details.note)
+        if details.note is not None:
+            taken += len(details.note)
         if details.parking is not None:
             taken += len(details.parking.reason)
         if details.tags:
@@ -341,7 +346,8 @@ def add_changes(job: Job, added: tuple[Change, ...], account: Account, rules: Ru
         changes += (change,)
         if change.error:
             chars += len(change.error)
-            keep_utf8(change.error)
+            if not change.error.isascii():
+                keep_utf8(change.error)
         while len(changes) > kept_max:
             at = _least_important(changes) if rules.history_keeps_errors else 0
             chars -= len(changes[at].error or "")

@@ -406,6 +406,8 @@ class UniqueKeys:
 
     def leased(self, queue: str, key: str) -> tuple[int, ...]:
         """The ids of the leased jobs with this unique key in the scope `queued`, which frees it during a lease."""
+        if not self._leased:
+            return ()
         return ids_of(self._leased.get(name_of(queue, key)))
 
     def leave(self, queue: str, key: str, job_id: int) -> None:

@@ -206,17 +206,8 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
     error = None if body.error is UNSET else tail(body.error, constants.ERROR_CHARS_MAX)
     waits = _waits(body.waits, f"{place(position, array)}/waits") if body.waits else ()
     run_ms, used = _run_ms(body), _used(body)
-    return FailedAttempt(
-        id=job_id,
-        lease_token=_token(body),
-        error=error,
-        retryable=body.retryable,
-        retry_in_ms=retry_in_ms,
-        run_ms=run_ms,
-        used=used,
-        waits=waits,
-        failures=body.failures,
-    )
+    # Hot path: with keywords, a failure takes 300 more instructions.
+    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, run_ms, used, waits, body.failures)
 
 
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
