@@ -58,16 +58,15 @@ def test_a_transaction_step_takes_effect_exactly_once(run, library, scheme, task
 
 
 @pytest.mark.parametrize(
-    ("library", "scheme", "way"),
+    ("library", "scheme"),
     [
-        ("django", "postgresql", "memory"),
-        ("sqlalchemy", "postgresql+asyncpg", "memory"),
-        pytest.param("django", "postgresql", "outbox", marks=pytest.mark.release),
-        pytest.param("sqlalchemy", "postgresql+psycopg", "memory", marks=pytest.mark.release),
-        pytest.param("sqlalchemy", "postgresql+psycopg2", "memory", marks=pytest.mark.release),
+        ("django", "postgresql"),
+        ("sqlalchemy", "postgresql+asyncpg"),
+        pytest.param("sqlalchemy", "postgresql+psycopg", marks=pytest.mark.release),
+        pytest.param("sqlalchemy", "postgresql+psycopg2", marks=pytest.mark.release),
     ],
 )
-def test_the_commit_of_an_aborted_transaction_raises_and_sends_no_task(q, run, library, scheme, way):
-    raised, bookings, rows = run(PROGRAM.with_name("aborted.py"), library, scheme, way).splitlines()
+def test_the_commit_of_an_aborted_transaction_raises_and_sends_no_task(q, run, library, scheme):
+    raised, bookings = run(PROGRAM.with_name("aborted.py"), library, scheme).splitlines()
     assert (raised.startswith("aborted raised"), "were dropped: confirm." in raised) == (True, True)
-    assert (bookings, q.count_jobs() + int(rows)) == ("['savepoint']", 1)
+    assert (bookings, q.count_jobs()) == ("['savepoint']", 1)

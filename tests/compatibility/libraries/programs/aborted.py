@@ -1,7 +1,4 @@
-"""Catches the error of a query, commits, and prints what follows.
-
-Arguments: django or sqlalchemy, a URL, and optionally `outbox`.
-"""
+"""Catches the error of a query, commits, and prints what follows. Arguments: django or sqlalchemy, and a URL."""
 # ruff: noqa: BLE001, PLC0415 - each library has its own errors, and only one is imported
 
 import asyncio
@@ -14,7 +11,7 @@ from cqueue.worker.steps.callers import complete
 
 bank = bank_for(sys.argv[1], sys.argv[2], is_async=False)
 bank.migrate()
-confirm = bank.app(outbox="outbox" in sys.argv[3:]).task(name="confirm")(lambda: None)
+confirm = bank.app().task(name="confirm")(lambda: None)
 
 
 @asynccontextmanager
@@ -67,4 +64,3 @@ async def main():
 
 asyncio.run(main()) if bank.has_async_steps else complete(main())
 print(bank.bookings())
-print(bank.query("SELECT count(*) FROM cqueue_outbox")[0][0])
