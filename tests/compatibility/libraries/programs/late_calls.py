@@ -6,7 +6,7 @@ from typing import Annotated
 
 import httpx
 import uvicorn
-from fastapi import Depends, FastAPI, HTTPException, Request
+from fastapi import Depends, FastAPI, HTTPException, Request, WebSocket
 from fastapi.responses import Response
 from fastapi.testclient import TestClient
 from sqlalchemy.ext.asyncio import AsyncSession
@@ -93,6 +93,25 @@ async def behind_class(request: Request, status: int):
     return end(status)
 
 
+@with_class.websocket("/")
+async def after_a_handled_error(socket: WebSocket):
+    await socket.accept()
+    try:
+        int("no number")
+    except ValueError:
+        await socket.send_text("try again")
+    await socket.scope["session"].commit()
+    await welcome.using(on_commit=socket.scope["session"]).enqueue_async()
+
+
+def outcome_of_socket():
+    try:
+        with TestClient(with_class).websocket_connect("/") as socket:
+            return socket.receive_text() and socket.receive_text()
+    except RuntimeError as error:
+        return "dropped" if DROPPED in str(error) else error
+
+
 def outcome(application, status):
     try:
         return TestClient(application).post(f"/?status={status}").status_code
@@ -124,7 +143,7 @@ async def is_logged(route):
 
 
 print(*(outcome(with_function, status) for status in (403, 409, 503, 200, 401)))
-print(*(outcome(with_class, status) for status in (403, 409, 200, 401)))
+print(*(outcome(with_class, status) for status in (403, 409, 200, 401)), outcome_of_socket())
 for each in ("plain", "async"):
     status = TestClient(app).post(f"/{each}?status=404").status_code
     print(each, is_raised(each), asyncio.run(is_logged(each)), status)
