@@ -27,10 +27,10 @@ def edit_reports(edit: Callable[[str], str]) -> None:
     def print_for_process(_kind: type[BaseException], error: BaseException, _frames: TracebackType | None) -> None:
         print_error("", error)
 
-    if threading.excepthook is threading.__excepthook__:
-        threading.excepthook = print_for_thread
-    if sys.excepthook is sys.__excepthook__:
-        sys.excepthook = print_for_process
+    # A program may install its own hook only if the current one is still the default.
+    for owner, hook in ((threading, print_for_thread), (sys, print_for_process)):
+        if owner.excepthook is owner.__excepthook__:
+            vars(owner).update(excepthook=hook, __excepthook__=hook)
     # A replacement of the public `formatwarning` would not get the source of a `ResourceWarning`.
     module: Any = warnings
     format_warning = module._formatwarnmsg_impl

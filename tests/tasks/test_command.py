@@ -144,7 +144,11 @@ def leak():
     ("ending", "code", "shown"),
     [
         ("", 0, ["UserWarning: slow postgres://***@db", "in thread sync:\nTraceback", "OSError: no postgres://***@db"]),
-        ("threading.excepthook = lambda failure: print('own hook')", 0, ["own hook"]),
+        (
+            "if threading.excepthook is threading.__excepthook__: threading.excepthook = lambda _: print('own hook')",
+            0,
+            ["own hook"],
+        ),
         ("connect()", 1, ["OSError: no postgres://***@db"]),
     ],
     ids=["task", "own hook", "import"],
