@@ -72,8 +72,8 @@ class AppDatabase(Protocol):
     def check(self, function: Callable[..., Any]) -> str | None:
         """Say why a step with this function cannot begin here, as the rest of a sentence; None if it can."""
 
-    def beside_session(self, refuse: Refuse) -> AbstractContextManager[None]:
-        """Surround a step. Refuse it if the caller's own session has writes, and let that session see its rows."""
+    def expire_session(self) -> None:
+        """Let the caller's own session see the rows of a step that has committed."""
 
     def begin(self, refuse: Refuse) -> AbstractContextManager[Transaction]:
         """Open a transaction that commits at the end of the block, and rolls back after an exception."""

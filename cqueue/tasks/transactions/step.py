@@ -109,9 +109,9 @@ class TransactionStep:
         """Return the recorded result of the step, or call the function, and commit."""
         self._check(function)
         self._calls, self._has_begun_commit = [], False
-        with self._database.beside_session(self._refuse):
-            result = self._commit_or_find(function, args, kwargs)
-            self._has_committed = True
+        result = self._commit_or_find(function, args, kwargs)
+        self._has_committed = True
+        self._database.expire_session()
         may_have_calls = bool(self._calls) or not self._has_begun_commit  # A worker that has died may have made some.
         if may_have_calls and self._home.send_calls is not None:
             with suppress(asyncio.CancelledError):
@@ -150,17 +150,18 @@ class TransactionStep:
 
     async def run_async(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Encoded:
         """Do the work of `run` for async code. A cancellation that comes too late for the commit has no effect."""
-        database: AppDatabase = self._database
-        run = partial(self.run, function, *args, **kwargs)
-        if database.is_async:
-            return await database.from_async(run)
-        with database.beside_session(self._refuse):  # The thread does not see the session of the event loop.
-            thread = asyncio.ensure_future(database.from_async(run))
-            try:
-                await asyncio.wait([thread])
-            except asyncio.CancelledError as cancellation:
-                return await self._call_off(thread, cancellation)
-            return thread.result()
+        running: Awaitable[Encoded] = self._database.from_async(partial(self.run, function, *args, **kwargs))
+        if self._database.is_async:
+            return await running
+        thread = asyncio.ensure_future(running)
+        try:
+            await asyncio.wait([thread])
+        except asyncio.CancelledError as cancellation:
+            result = await self._call_off(thread, cancellation)
+        else:
+            result = thread.result()
+        self._database.expire_session()  # The thread does not see the session of the event loop.
+        return result
 
     async def _call_off(self, thread: asyncio.Future[Encoded], cancellation: asyncio.CancelledError) -> Encoded:
         """A thread cannot be cancelled. So keep it from committing, and wait for it, in case it already has."""

@@ -1,7 +1,7 @@
 """Runs transaction steps in `atomic`, on one of Django's databases."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager
 from inspect import isawaitable
 from typing import Any
 
@@ -42,9 +42,8 @@ class DjangoDatabase:
             return "is inside another transaction, whose rollback would undo the step. Call it outside of `atomic`"
         return None
 
-    def beside_session(self, _refuse: Refuse) -> AbstractContextManager[None]:
+    def expire_session(self) -> None:
         """Do nothing, because Django has no sessions."""
-        return nullcontext()
 
     @contextmanager
     def begin(self, refuse: Refuse) -> Iterator[_Transaction]:

@@ -72,20 +72,23 @@ class EngineDatabase:
         """See `AppDatabase`."""
         if not self.is_async and is_async(function):
             return "has an `async def` function, which needs an AsyncEngine as the App's `engine`"
-        return None
-
-    @contextmanager
-    def beside_session(self, refuse: Refuse) -> Iterator[None]:
-        """See `AppDatabase`."""
-        outer = None if self._scoped is None else sessions.current_of(self._scoped)
+        outer = self._outer_session()
         if outer is not None and sessions.has_uncommitted_writes_to(outer, self._engine):
-            raise refuse(
+            return (
                 "has not run, because the App's scoped session has uncommitted writes, which the step would not commit,"
                 " and whose locks could block it. Make these writes inside the step"
             )
-        yield
+        return None
+
+    def expire_session(self) -> None:
+        """See `AppDatabase`."""
+        outer = self._outer_session()
         if outer is not None and outer.expire_on_commit:
             sessions.expire_unchanged(outer)  # as its own commit would, or later queries would return the old rows
+
+    def _outer_session(self) -> Session | None:
+        """The session that the task has outside of the step."""
+        return None if self._scoped is None else sessions.current_of(self._scoped)
 
     @contextmanager
     def begin(self, refuse: Refuse) -> Iterator[_Transaction]:

@@ -416,7 +416,7 @@ def order(engine):
 
 @pytest.mark.usefixtures("order")
 @pytest.mark.parametrize("is_changed", [False, True])
-def test_a_step_in_a_thread_checks_and_expires_the_session_of_the_event_loop(q, engine, is_changed):
+def test_a_step_in_a_thread_expires_the_unchanged_objects_of_the_event_loop(q, engine, is_changed):
     scoped = scoped_session(sessionmaker(engine))
     app = App(engine=engine, on_commit=scoped)
 
@@ -430,10 +430,7 @@ def test_a_step_in_a_thread_checks_and_expires_the_session_of_the_event_loop(q, 
 
     handle = pay.enqueue()
     q.run_due(app)
-    if is_changed:
-        assert (handle.status(), "scoped session has uncommitted" in handle.job().errors[0].error) == ("DEAD", True)
-    else:
-        assert handle.result() == "paid"
+    assert handle.result() == ("seen" if is_changed else "paid")
 
 
 class Note(Orders):
