@@ -1,6 +1,6 @@
 """The worker for Node.js beside BullMQ on Redis: jobs a second with handlers that do nothing, as ratios within one run.
 
-    make javascript && npm install --prefix .sdks/bullmq bullmq@5   # and redis-server: benchmarks/peers/install.sh
+    make javascript && npm install --prefix .sdks/bullmq bullmq ioredis  # and redis-server: benchmarks/peers/install.sh
     python -m benchmarks.peers.bullmq
 
 Each has one worker, one server on the same machine, and the same durability. They take turns, and the medians count.

@@ -1,7 +1,6 @@
 """`python -m benchmarks.results`: the CPU time of all processes for the results of many jobs, in memory.
 
-It needs what `make bench-celery` installs, and what `benchmarks.peers.bullmq` needs. `--older` names a checkout of
-version 1, with its built Node.js package.
+It needs what `make bench-celery` installs, and what `benchmarks.peers.bullmq` needs.
 """
 
 from __future__ import annotations
@@ -21,8 +20,9 @@ import click
 from benchmarks.celery_broker.__main__ import PYTHON as CELERY_PYTHON
 from benchmarks.guard import guard
 from benchmarks.harness import servers
-from benchmarks.harness.load import WrongAnswer, rendered
+from benchmarks.harness.load import WrongAnswer
 from benchmarks.harness.servers import Server
+from benchmarks.peers.cqueue import Cqueue
 from benchmarks.peers.peer import MEMORY, Stage
 from benchmarks.peers.redis import RedisList
 from benchmarks.reports import scale
@@ -54,28 +54,21 @@ def measure(program: subprocess.Popen[str], others: Sequence[int], jobs: int) ->
 
 
 @contextmanager
-def _server(checkout: Path | None) -> Iterator[Server]:
-    """A node with the code in `checkout`, or Redis for None."""
-    with tempfile.TemporaryDirectory() as folder:
-        if checkout is None:
-            started = RedisList().start(Stage(1, MEMORY), Path(folder))
-        else:
-            port = servers.free_port()
-            command = [sys.executable, "-P", "-m", "cqueue", "serve", "--port", str(port)]
-            if checkout == ROOT:  # Version 1 keeps its jobs in memory by default, and takes this name for a folder.
-                command += ["--data-dir", ":memory:"]
-            is_ready = servers.answers(rendered("GET", "/readyz"))
-            started = [Server(command, port, is_ready, environ={"PYTHONPATH": str(checkout)})]
-        with servers.running(started):
-            yield started[0]
+def _server(system: str) -> Iterator[Server]:
+    peer = Cqueue() if system == "cqueue" else RedisList()
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        servers.running(peer.start(Stage(1, MEMORY), Path(folder))) as [server],
+    ):
+        yield server
 
 
-def _start(stack: ExitStack, work: str, checkout: Path | None) -> tuple[subprocess.Popen[str], list[int]]:
+def _start(stack: ExitStack, work: str, system: str) -> tuple[subprocess.Popen[str], list[int]]:
     """Start the processes for one kind of work. Returns its program, and the ids of its server and its worker."""
-    server = stack.enter_context(_server(checkout))
+    server = stack.enter_context(_server(system))
     port, pids, jobs = server.address[1], [server.pid], max(SIZES[work])
-    url = f"{'cqueue' if checkout else 'redis'}://127.0.0.1:{port}"
-    variables = os.environ | {"PYTHONPATH": str(checkout or ROOT), "CELERY_BENCH_URL": url}
+    url = f"{system.lower()}://127.0.0.1:{port}"
+    variables = os.environ | {"PYTHONPATH": str(ROOT), "CELERY_BENCH_URL": url}
 
     def run(*command: object, **streams: Any) -> subprocess.Popen[str]:
         process = subprocess.Popen(list(map(str, command)), env=variables, cwd=HERE, text=True, **streams)
@@ -87,22 +80,18 @@ def _start(stack: ExitStack, work: str, checkout: Path | None) -> tuple[subproce
     if work == "Python":
         return run(sys.executable, "with_cqueue.py", f"127.0.0.1:{port}", jobs, **pipes), pids
     if work == "Node.js":
-        return run("node", "with_node.mjs", port, jobs, checkout or "", **pipes), pids
+        return run("node", "with_node.mjs", port, jobs, system, **pipes), pids
     command = ["celery", "-A", "with_celery", "worker", "--concurrency", 2, "--without-mingle", "--without-gossip"]
     worker = run(CELERY_PYTHON, "-m", *command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     return run(CELERY_PYTHON, "with_celery.py", work.removeprefix("Celery "), **pipes), [*pids, worker.pid]
 
 
-def compare(work: str, rounds: int, older: Path | None) -> list[Figure]:
+def compare(work: str, rounds: int) -> list[Figure]:
     """Let the systems take turns at one kind of work, after a first round that does not count."""
-    checkouts: dict[str, Path | None] = {"cqueue": ROOT}
-    if older is not None:
-        checkouts["older cqueue"] = older
-    if work in GOALS:
-        checkouts["Redis"] = None
+    systems = ["cqueue", "Redis"] if work in GOALS else ["cqueue"]
     figures = []
     with ExitStack() as stack:
-        started = {name: _start(stack, work, checkout) for name, checkout in checkouts.items()}
+        started = {name: _start(stack, work, name) for name in systems}
         for each in started.values():
             measure(*each, min(SIZES[work]))
         for jobs in SIZES[work]:
@@ -125,17 +114,12 @@ def _figures_of(work: str, jobs: int, turns: list[dict[str, float]]) -> list[Fig
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1), help="How often to measure each.")
 @click.option("--only", multiple=True, type=click.Choice(list(SIZES)), help="Measure only this kind of work.")
-@click.option(
-    "--older",
-    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
-    help="Also measure the cqueue in this checkout.",
-)
 @scale.options
-def main(*, rounds: int, only: tuple[str, ...], older: Path | None, file: Path, check: bool) -> None:
+def main(*, rounds: int, only: tuple[str, ...], file: Path, check: bool) -> None:
     """Measure reading results in Python and beside BullMQ, and Celery's groups and chords beside Redis."""
 
     def figures() -> list[Figure]:
-        return [each for work in only or SIZES for each in compare(work, rounds, older)]
+        return [each for work in only or SIZES for each in compare(work, rounds)]
 
     scale.conclude("results", f"CPU time of all processes, medians of {rounds} rounds.", figures, file, check=check)
 

@@ -22,7 +22,7 @@ def main(count: int) -> None:
     for line in sys.stdin:
         some = handles[: int(line)]
         start_s = time.process_time()
-        results = app.results(some) if hasattr(app, "results") else [handle.result() for handle in some]
+        results = app.results(some)
         cpu_s = time.process_time() - start_s
         print(cpu_s if results == [*range(0, 2 * len(some), 2)] else "wrong results", flush=True)
 

@@ -1,20 +1,19 @@
-// Reads the results of jobs in Node.js: PORT JOBS [CHECKOUT]. Without a checkout of cqueue, it uses BullMQ.
+// Reads the results of jobs in Node.js: PORT JOBS SYSTEM. With the system Redis, it uses BullMQ.
 // `measure` in __main__.py explains its lines.
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 
-const [port, jobsMax, checkout] = process.argv.slice(2);
+const [port, jobsMax, system] = process.argv.slice(2);
 const numbers = [...Array(Number(jobsMax)).keys()];
 
 /** Run the jobs, and return a function that reads the results of the first `count`. */
 async function withCqueue() {
-  const { Client, Worker } = await import(`${checkout}/packages/javascript/dist/index.js`);
+  const { Client, Worker } = await import("../../packages/javascript/dist/index.js");
   const client = new Client(`127.0.0.1:${port}`);
   const jobs = await client.enqueueMany(numbers.map((payload) => ({ payload })));
   const worker = new Worker(`127.0.0.1:${port}`, { concurrency: 50, log: () => {} });
   await worker.job((job) => 2 * job.payload).run({ untilEmpty: true });
-  return (count) =>
-    client.results?.(jobs.slice(0, count)) ?? Promise.all(jobs.slice(0, count).map((job) => client.result(job)));
+  return (count) => client.results(jobs.slice(0, count));
 }
 
 async function withBullmq() {
@@ -29,7 +28,7 @@ async function withBullmq() {
   return (count) => Promise.all(jobs.slice(0, count).map(async ({ id }) => (await queue.getJob(id)).returnvalue));
 }
 
-const read = await (checkout ? withCqueue() : withBullmq());
+const read = await (system === "cqueue" ? withCqueue() : withBullmq());
 for await (const line of createInterface({ input: process.stdin })) {
   const start = process.cpuUsage();
   const results = await read(Number(line));
