@@ -31,7 +31,7 @@ async def _run_route(app: Callable[..., Awaitable[None]], scope: Any, receive: A
 
     async def note_and_send(message: Any) -> None:
         # Starlette sends the response of an exception handler from within its `except` block.
-        if message["type"] in {"http.response.start", "websocket.http.response.start"}:
+        if message["type"] != "websocket.send":  # A route may report an error to its client, and continue.
             route.has_raised |= sys.exception() is not outer_error
         await send(message)
 

@@ -136,8 +136,9 @@ def test_a_task_from_after_the_commit_raises_in_fastapis_test_client_and_log(q):
     program = Path(__file__).parent / "programs" / "late_calls.py"
     variables = environment(PYTHONPATH=str(ROOT), CQUEUE_NODE=q.address)
     printed = subprocess.check_output([python_of("libraries"), program], env=variables, text=True, timeout=START_S)
-    behind_function, behind_class, *with_dependencies = printed.splitlines()
-    assert (behind_function, behind_class) == ("403 409 503 dropped dropped", "403 409 dropped dropped dropped")
+    behind_function, behind_class, with_sockets, *with_dependencies = printed.splitlines()
+    assert (behind_function, behind_class) == ("403 409 503 dropped dropped", "403 409 dropped dropped")
+    assert with_sockets == "dropped 1008"
     assert with_dependencies == [f"{route} True True 404" for route in ("plain", "async")]
 
 

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import httpx
 import uvicorn
-from fastapi import Depends, FastAPI, HTTPException, Request, WebSocket
+from fastapi import Depends, FastAPI, HTTPException, Request, WebSocket, WebSocketException
 from fastapi.responses import Response
 from fastapi.testclient import TestClient
 from sqlalchemy.ext.asyncio import AsyncSession
@@ -102,12 +102,15 @@ async def after_a_handled_error(socket: WebSocket):
         await socket.send_text("try again")
     await socket.scope["session"].commit()
     await welcome.using(on_commit=socket.scope["session"]).enqueue_async()
+    if "refuse" in socket.query_params:
+        raise WebSocketException(1008)
 
 
-def outcome_of_socket():
+def outcome_of_socket(path):
     try:
-        with TestClient(with_class).websocket_connect("/") as socket:
-            return socket.receive_text() and socket.receive_text()
+        with TestClient(with_class).websocket_connect(path) as socket:
+            socket.receive_text()
+            return socket.receive()["code"]
     except RuntimeError as error:
         return "dropped" if DROPPED in str(error) else error
 
@@ -143,7 +146,8 @@ async def is_logged(route):
 
 
 print(*(outcome(with_function, status) for status in (403, 409, 503, 200, 401)))
-print(*(outcome(with_class, status) for status in (403, 409, 200, 401)), outcome_of_socket())
+print(*(outcome(with_class, status) for status in (403, 409, 200, 401)))
+print(outcome_of_socket("/"), outcome_of_socket("/?refuse"))
 for each in ("plain", "async"):
     status = TestClient(app).post(f"/{each}?status=404").status_code
     print(each, is_raised(each), asyncio.run(is_logged(each)), status)
