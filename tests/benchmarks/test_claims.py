@@ -19,6 +19,7 @@ from benchmarks.peers.results import CQUEUE, ENQUEUES_ALONE, STREAMED
 from benchmarks.production import outage, waits
 from benchmarks.reports import report, scale
 from benchmarks.reports.results import ONE_BY_ONE
+from benchmarks.task_queues import sleeping
 from benchmarks.task_queues.__main__ import DEFAULT_WORKERS
 from benchmarks.task_queues.contents import LOADS
 
@@ -229,6 +230,11 @@ def _production_row(name: str) -> str:
     return _row(name, *(_near(rate, 10) for rate in rates))
 
 
+def _rates_row(run: str, case: str) -> str:
+    """The rates of cqueue and of the other system in one case of a run."""
+    return _row(case, *map(_near, _all(run, f"{case}: (?!ratio)")))
+
+
 def _waits_row(what: str) -> str:
     return _row(what, *(_one("waits", f"{name}.*: {what}") for name in ("cqueue", "Celery", "an ideal")))
 
@@ -238,11 +244,14 @@ def _outage_row(what: str) -> str:
     return _row(what, *(" / ".join(f"{each:.{2 if each < 1 else 0}f}" for each in pair) for pair in pairs))
 
 
+TRANSACTIONS = [f"{size}, {jobs} at a time" for size in ("100 B", "100 kB") for jobs in (1, 32)]
 WAITS = (*(what for what, *_ in waits.BARS), f"{waits._BURST}, median ms", waits._IN_USE)
 CLAIMS: dict[str, Callable[[], str]] = {
     **{f"waits: {what}": partial(_waits_row, what) for what in WAITS},
     **{f"production: {name}": partial(_production_row, name) for name in ("cqueue", "Celery")},
     **{f"outage: {what}": partial(_outage_row, what) for what in outage.LOADS},
+    **{f"sleeping: {case}": partial(_rates_row, "sleeping", case) for case in sleeping.LOADS},
+    **{f"transactions: {case}": partial(_rates_row, "transaction_steps", case) for case in TRANSACTIONS},
     "steps": lambda: f"stores {_one('durable_steps', 'cqueue, 32', 100)} [steps](../workflows/steps.md) a second",
     "steps of DBOS": lambda: f"on PostgreSQL 18 stores {_one('durable_steps', 'DBOS.*, 32', 10)}.",
     "steps of one job": lambda: (
@@ -277,9 +286,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "latency in a cloud": lambda: (
         f"{_tenths('production', 'cqueue')} | {_tenths('production', 'Celery')} with Celery on RabbitMQ"
     ),
-    "headline": lambda: (
-        f"about {_all('production', 'cqueue')[-1] / _all('production', 'Celery')[-1]:.0f} times as fast as with Celery"
-    ),
+    "headline": lambda: f"about {_one('production', 'run a second')} times as fast as with Celery",
     "fsync": lambda: f"{_percent_less('fsync', '')} % fewer jobs a second",
     "delivery": lambda: f"{_tenths('waiting', '5,000 wait: single job')} ms to one of 5,000 waiting consumers",
     "failover": lambda: (
