@@ -171,3 +171,19 @@ def test_the_jobs_behind_the_order_key_of_a_job_that_keeps_failing_are_counted(q
     [job] = queue.page(show="summary", has_failed=True, is_retrying=True).jobs
     assert [(each.attempt, each.error) for each in job.details.changes] == [(5, "refused")]
     assert job.details.tries.since_ms == queue.now_ms - 4 * 60_000
+
+
+def test_the_dead_jobs_of_a_transient_queue_need_no_attention(queue):
+    for name in ("replies", "replies.transient"):
+        queue.enqueue("reply", queue=name)
+        queue.fail(*queue.dequeue_ids(queues=(name,)), retryable=False)
+    dead = {each.queue: each.dead for each in queue.machine.query(Diagnose()).queues}
+    assert (dead["replies"], dead["replies.transient"]) == (1, 0)
+
+
+def test_the_jobs_behind_a_job_that_polls_are_not_counted(queue):
+    queue.enqueue("a", "b", order_key="ada", max_attempts=9)
+    for _ in range(6):
+        queue.pass_time(1_000)
+        queue.fail(*queue.dequeue_ids(), error="not yet", retry_in_ms=1_000)
+    assert queue.machine.query(Diagnose()).queues[0].behind_retries == 0

@@ -181,3 +181,9 @@ def test_a_message_reaches_an_edit_that_waits_behind_a_job_without_its_key(queue
 def test_a_new_job_has_no_progress_that_an_edit_must_wait_for(queue):
     queue.enqueue("index")
     assert not queue.job(1).has_progress
+
+
+def test_a_job_that_waits_for_an_answer_has_progress_that_an_edit_must_wait_for(queue):
+    given_a_run(queue)
+    queue.release(1, delay_ms=60_000, wait_for="approval")
+    assert queue.job(1).has_progress

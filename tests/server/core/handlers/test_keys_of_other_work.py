@@ -15,6 +15,7 @@ from cqueue.server.core.types.operations import (
     Spawn,
     Spawning,
 )
+from cqueue.server.core.types.queries import Diagnose
 from cqueue.server.core.types.results import Enqueued
 
 pytestmark = pytest.mark.usefixtures("soundness")
@@ -128,3 +129,13 @@ def test_the_older_rules_drop_both_calls(queue):
     queue.level = V2_0
     given_a_parked_job(queue, is_unfit=False)
     assert send(queue, call("invoice"), call("ship", b"2")) == Enqueued([1, 1], [0, 1], [], {0: "ship"})
+
+
+def test_the_status_names_a_job_whose_next_job_waits_for_a_taken_key(queue):
+    queue.enqueue("order")
+    [job] = queue.dequeue()
+    send(queue, call("invoice"))
+    assert queue.settle(Spawn([Spawning(job.id, job.lease_token, [call("ship")])])) == "unique_key_taken"
+    queue.release(job.id, delay_ms=5_000)
+    [finding] = queue.machine.query(Diagnose()).findings
+    assert (finding.code, finding.job_id) == ("spawn_refused", job.id)

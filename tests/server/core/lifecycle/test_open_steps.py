@@ -74,3 +74,8 @@ def test_feature_level_13_ignores_the_times():
     queue.dequeue()
     report(queue, steps=(("fetch", b"1"),), step_times=(("fetch", 9),), running_steps=(("bill", 9),))
     assert (queue.details(1).steps["fetch"].run_ms, queue.details(1).tries) == (None, None)
+
+
+def test_a_step_that_is_retried_blames_no_other_step_of_the_running_attempt(leased):
+    report(leased, step_errors=(ops.StepError("bill", b'"down"', will_retry=True),))
+    assert running_and_failed(leased) == [["fetch"], []]

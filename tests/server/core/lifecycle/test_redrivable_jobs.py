@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.server.core.types.feature_level import V0_6
+from cqueue.server.core.types.feature_level import LEVEL, V0_5, V0_6
 from cqueue.server.core.types.jobs import DependsOn, Unique
 from cqueue.server.core.types.operations import DropQueue, SetBounds
 from cqueue.server.core.types.queries import GetParents
@@ -105,8 +105,10 @@ def test_each_of_many_queues_makes_room_in_turn(queue: Driver) -> None:
     assert queue.statuses(*ids) == ["gone"] * 3
 
 
-def test_a_queue_of_spared_parents_can_be_deleted(queue: Driver) -> None:
+@pytest.mark.parametrize("level", [V0_5, LEVEL])
+def test_a_queue_of_spared_parents_can_be_deleted(queue: Driver, level: int) -> None:
     """A person has asked for that, as with a purge."""
+    queue.level = level
     parent = given_a_success(queue)
     child = given_an_ended_child(queue, parent)
     queue.perform(DropQueue("parts"))

@@ -113,3 +113,14 @@ def test_a_replaced_answer_starts_neither_a_dead_job_nor_one_that_has_never_run(
     shop.answer(job_id, "yes", b"1")
     assert words(shop, ops.AnswerStep([job_id], "yes", b"5", replace=True)) == [status]
     assert shop.steps(job_id) == {"yes": b"5"}
+
+
+def test_an_awaited_answer_keeps_its_place_if_a_consumer_reports_it_as_read(queue: Driver) -> None:
+    queue.enqueue("order")
+    ask(queue, "mail", EITHER)
+    end_wait(queue, "yes")
+    lease = take(queue, "order")
+    queue.progress(*lease, ship=b"1")
+    before = dict(queue.details(1).steps)
+    queue.settle(ops.Progress([ops.Report(*lease, answers_read=(("yes", "ship"),))]))
+    assert queue.details(1).steps == before

@@ -51,6 +51,13 @@ def test_an_expiry_that_is_switched_off_ends_for_all_jobs_at_once(queue: Driver)
     assert (expiring(queue), queue.machine.next_due_ms()) == ([], None)
 
 
+def test_a_timer_that_is_left_for_a_queue_without_an_expiry_ends_no_job(queue: Driver) -> None:
+    queue.enqueue("mail")
+    queue.machine.state.queue_expiries.move("default", 0, queue.now_ms + SECOND_MS)
+    queue.pass_time(SECOND_MS)
+    assert (queue.status(1), queue.machine.next_due_ms()) == ("QUEUED", None)
+
+
 def test_at_level_5_a_switch_reaches_all_jobs_at_once() -> None:
     """A node of version 0.5 decides so."""
     queue = Driver(V0_5)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.server.core.memory.job_memory import errors_of, tail
+from cqueue.server.core.memory.job_memory import errors_of, shorten_errors, tail
 from cqueue.server.core.types import constants
 from cqueue.server.core.types.feature_level import LEVEL, V1_1
 from tests.server.core.driver import Driver
@@ -69,3 +69,8 @@ def test_an_encoded_error_keeps_its_shortest_envelope():
     end = "\n$cqueue:encrypted:key:c2hvcnQ=\nerror: encrypted"
     error = "$cqueue:encrypted:key:" + "QUFB" * 200 + end
     assert stored(error, error, error)[1] == tail(error, constants.SHORT_ERROR_CHARS_MAX)
+
+
+def test_a_job_without_a_history_has_no_error_to_shorten(queue):
+    queue.enqueue("hook")
+    assert (shorten_errors(queue.job(1)), queue.job(1).details) == (0, None)

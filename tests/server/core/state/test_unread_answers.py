@@ -62,3 +62,12 @@ def test_the_newest_jobs_of_many_are_named(queue: Driver, wording) -> None:
     ids = queue.enqueue(*["dunning"] * (JOBS_MAX + 1))
     queue.perform(ops.AnswerStep(ids, "transfer", b"900"), ops.Cancel(ids))
     assert [each.detail for each in queue.machine.query(Diagnose()).findings] == wording
+
+
+@pytest.mark.parametrize(("tags", "expected"), [({"task_id": "7"}, []), ({}, [1])])
+def test_the_revoke_of_a_celery_task_is_no_unread_answer(queue: Driver, tags, expected) -> None:
+    queue.enqueue("add", tags=tags)
+    queue.dequeue()
+    queue.answer(1, "revoked", b"true")
+    queue.conclude(1)
+    assert unread(queue) == expected

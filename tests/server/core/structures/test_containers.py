@@ -94,6 +94,14 @@ def test_the_next_item_is_found_within_a_part_and_in_the_next_part(monkeypatch: 
     assert [items.after(item) for item in range(22)] == [*(item // 2 * 2 + 2 for item in range(20)), None, None]
 
 
+def test_a_bound_ends_a_take_at_the_start_of_a_part(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sorted_list, "_PART_MAX", 4)
+    items = SortedList[int]()
+    items.extend(list(range(10)))
+    bound = items._parts[1][0]
+    assert (items.take(10, bound), items.first) == (list(range(bound)), bound)
+
+
 def test_a_change_in_the_middle_replaces_only_one_part() -> None:
     """However many items there are."""
     items = SortedList[int]()

@@ -137,7 +137,8 @@ TestReadyAgainstASortedList = ReadyAgainstASortedList.TestCase
 TestReadyAgainstASortedList.settings = settings(max_examples=50, stateful_step_count=60)
 
 
-def test_jobs_are_found_by_type_even_if_there_are_few() -> None:
+@pytest.mark.parametrize(("asked", "taken", "left"), [(("mail",), [1, 3], [2]), (("mail", "scan"), [1, 2, 3], [])])
+def test_jobs_are_found_by_type_even_if_there_are_few(asked, taken, left) -> None:
     """Types with few jobs have no separate list."""
     jobs = Jobs()
     ready = ReadyJobs(jobs, Account())
@@ -148,5 +149,5 @@ def test_jobs_are_found_by_type_even_if_there_are_few() -> None:
         for job in new:
             ready.append(job.type, job.priority, [job.id])
     assert ready.types == {}
-    assert ready.take(5, ("mail",)) == [1, 3]
-    assert ready.take(5, None) == [2]
+    assert ready.take(5, asked) == taken
+    assert ready.take(5, None) == left
