@@ -26,14 +26,7 @@ from tools.generators.python_api import (
     words_of,
 )
 
-ANNOUNCED_BREAKS: list[str] = [
-    "cqueue.App.__init__ has lost defaults",
-    "cqueue.App.worker has lost park_changed_steps",
-    "cqueue.Worker.__init__ has lost defaults",
-    "cqueue.Worker.__init__ has lost park_changed_steps",
-    "cqueue.Worker.configure has lost park_changed_steps",
-    "cqueue.otel.App.worker has lost park_changed_steps",
-]
+ANNOUNCED_BREAKS: list[str] = []
 """What the changelog lists under "Breaking". Empty this list when a release renews the record of the API."""
 
 
