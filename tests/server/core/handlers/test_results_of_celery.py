@@ -45,12 +45,12 @@ def test_a_lone_child_may_exceed_the_limits(level, children, fits_in):
 
 
 def test_lists_and_events_leave_out_results_unless_asked(queue):
-    [task] = queue.enqueue("A", tags={"shop": "7"})
-    [result] = queue.enqueue("A", queue=f"shop-{RESULTS}", tags={"shop": "7"})
+    [task] = queue.enqueue("A")
+    [result] = queue.enqueue("A", queue=f"shop-{RESULTS}")
     assert [job.id for job in queue.page().jobs] == [task, result]
     assert [job.id for job in queue.page(without_results=True).jobs] == [task]
     assert queue.page(without_results=True, show="count").matched == 1
-    assert [job.id for job in queue.page(without_results=True, tags={"shop": "7"}).jobs] == [task]
+    assert [job.id for job in queue.page(without_transient=True).jobs] == [task]
     changed = Changed(1, 1, "enqueue", result, RESULTS, "A", "QUEUED", 0, 0, 0, None, None)
     filters = ChangeFilter(), ChangeFilter(queue=RESULTS), ChangeFilter(id=result)
     assert [each.has(changed) for each in filters] == [False, True, True]
