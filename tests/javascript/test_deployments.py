@@ -128,6 +128,19 @@ def test_the_check_finds_what_new_code_would_do(q: LocalQueue, deploy: Deploy, c
         assert [each["message"] for each in report["findings"]] == wording
 
 
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_the_check_finds_a_review_that_is_dropped_after_parallel_steps(q: LocalQueue, deploy: Deploy, is_answered):
+    parallel = 'await Promise.all(["a", "b"].map((name) => context.step(name, () => 1)));'
+    reviewed = parallel + 'return context.waitFor("review");'
+    q.enqueue(type="order")
+    deploy(reviewed)
+    if is_answered:
+        q.answer(1, "review", False)
+    handlers = reviewed, parallel, 'context.optional("review");' + parallel
+    reports = [json.loads(deploy(handler, end=CHECK.replace("ACCEPT", ""))) for handler in handlers]
+    assert [report["passed"] for report in reports] == [True, False, True]
+
+
 def test_the_check_fails_for_a_type_without_a_handler(q: LocalQueue, deploy: Deploy) -> None:
     """Unless the check is told which types are its own."""
     q.enqueue(type="invoice")
