@@ -39,7 +39,8 @@ from cqueue.server.node.memory import JOBS_PERCENT, NODE_BYTES
 
 PERIOD_S: Final = 600.0
 TEXT: Final = os.urandom(1_000).hex()
-BATCH_JOBS: Final = 1_000
+BATCH_JOBS: Final = 400
+"""A batch has to fit into a request of 1 MiB."""
 SINGLE_THREADS: Final = 32
 BACKLOG_JOBS_MAX: Final = 40_000
 """For each of the two programs."""

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from tempfile import gettempdir
 
 import pytest
 
@@ -103,7 +104,8 @@ def test_each_long_benchmark_runs_and_adds_its_results_to_the_file(tmp_path: Pat
         do_without("no C compiler")
     file = tmp_path / "results.json"
     scale.write(Runs({"another": given_runs().runs["failover"]}), file)
-    where = [] if name in KEEPS_NOTHING else ["--dir", str(tmp_path)]
+    directory = gettempdir() if name == "transaction_steps" else tmp_path  # PostgreSQL's user may not enter `tmp_path`.
+    where = [] if name in KEEPS_NOTHING else ["--dir", str(directory)]
     run = subprocess.run(
         [sys.executable, "-m", scale.RUNS[name], *MOMENTS[name], *where, "--json", str(file)],
         cwd=ROOT,
