@@ -296,8 +296,8 @@ class _RecoveryByMajority(Recovery):
 
 
 def _find_among_first(self: Any, search: Any) -> Iterator[Any]:
-    """A faulty search of ready jobs, which finds matches only among the first three jobs."""
-    looked_at = set(islice(self.ids(), 3))
+    """A faulty search of ready jobs, which finds a match only in the first job."""
+    looked_at = set(islice(self.ids(), 1))
     return (found for found in _found_by(self, search) if int(found[1]) in looked_at)
 
 

@@ -40,6 +40,8 @@ def order(number: int) -> None:
     context().step("ship", act, "ship", number)
 """
 EACH_ROUND = 50
+CARD_TRIES = 5
+"""By default, a failing step is tried so often before the task gets its error."""
 
 
 @pytest.mark.long
@@ -72,6 +74,6 @@ def test_each_step_runs_once(start_cluster, start_command, older, tmp_path):
         client.answer_many(orders[::2], "paid", value=True)
         eventually(lambda: {job.status for job in client.iter_jobs()} == {"CONCLUDED"}, within_s=300)
 
-    effects = ["card", "invoice", "pack", "note 0 early", "note 1 late", "ship"]
+    effects = [*["card"] * CARD_TRIES, "invoice", "pack", "note 0 early", "note 1 late", "ship"]
     expected = [f"{what} {number}" for what in effects for number in range(len(orders))]
     assert sorted((tmp_path / "effects").read_text().splitlines()) == sorted(expected)

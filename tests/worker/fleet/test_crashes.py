@@ -36,7 +36,7 @@ def test_the_healthy_jobs_beside_a_poison_job_finish_within_ten_minutes(setup, w
 
 
 @LONG
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1800)  # A minute of processor time, beside tests with dozens of busy processes.
 @pytest.mark.parametrize(
     "setup",
     [
