@@ -139,6 +139,7 @@ def test_the_check_finds_a_review_that_is_dropped_after_parallel_steps(q: LocalQ
     handlers = reviewed, parallel, 'context.optional("review");' + parallel
     reports = [json.loads(deploy(handler, end=CHECK.replace("ACCEPT", ""))) for handler in handlers]
     assert [report["passed"] for report in reports] == [True, False, True]
+    assert [each["kind"] for each in reports[1]["findings"]] == ["changed_steps"]
 
 
 def test_the_check_fails_for_a_type_without_a_handler(q: LocalQueue, deploy: Deploy) -> None:

@@ -72,6 +72,24 @@ async def no_second_branch():
     await asyncio.gather(context().wait_for_async("paid"))
 
 
+async def cancelled_branch():
+    branch = asyncio.create_task(asyncio.Event().wait())
+    await context().step_async("charge", str)
+    branch.cancel()
+    await asyncio.wait([branch])
+
+
+async def review_after_a_cancelled_branch():
+    await cancelled_branch()
+    await context().wait_for_async("review", 0)
+    throw(ConnectionError())
+
+
+async def review_after_an_ended_branch():
+    await asyncio.gather(context().step_async("charge", str), asyncio.sleep(0))
+    await context().wait_for_async("review", 0)
+
+
 def optional(*names):
     context().optional(*names)
 
@@ -106,6 +124,11 @@ CASES = {
     "a removed sleep before a passed wait at the end": (
         lambda: [wait("night", 0), wait("review", 0), 1 / 0],
         lambda: wait("review", 0),
+    ),
+    "a removed review after a cancelled branch": (review_after_a_cancelled_branch, cancelled_branch),
+    "a removed sleep before an ended branch": (
+        lambda: [wait("night", 0), step("charge"), wait("review", 0), 1 / 0],
+        review_after_an_ended_branch,
     ),
     "a branch that never comes": (charged, no_second_branch),
     "a branch that comes late": (charged, late_branch),
