@@ -143,6 +143,30 @@ def test_the_finding_for_changed_code(q, findings_of, case, wording):
     assert (findings_of(after) or "no finding") == wording
 
 
+@pytest.mark.parametrize(("has_answer", "kind"), [(True, "changed_steps"), (False, "harmless")])
+@pytest.mark.parametrize("has_branch", [False, True])
+def test_a_removed_earlier_wait_fails_the_check_only_if_it_has_an_answer(q, findings_of, has_branch, has_answer, kind):
+    def waiting_for(*names):
+        async def order():
+            if has_branch:
+                await cancelled_branch()
+            for name in names:
+                await context().wait_for_async(name, 60)
+
+        return app_of(order)
+
+    before = waiting_for("review", "legal")
+    q.enqueue(type="order")
+    q.run_due(before)
+    if has_answer:
+        q.answer(1, "review", False)
+    else:
+        q.advance(61)
+    q.run_due(before)
+    q.answer(1, "legal", True)
+    assert [found for found, _ in findings_of(waiting_for("legal"))] == [kind]
+
+
 @pytest.mark.parametrize("has_failed", [False, True])
 def test_a_child_whose_result_has_another_type_harms_its_parent_but_a_failed_child_does_not(q, findings_of, has_failed):
     def text() -> str:
