@@ -144,7 +144,7 @@ def test_the_check_finds_a_review_that_is_dropped_after_parallel_steps(q: LocalQ
 
 @pytest.mark.parametrize("has_answer", [False, True])
 @pytest.mark.parametrize("start", ["", 'await Promise.all(["a", "b"].map((name) => context.step(name, () => 1)));'])
-def test_a_removed_earlier_wait_fails_the_check_only_if_it_has_an_answer(q, deploy, start, has_answer):
+def test_a_removed_earlier_wait_passes_the_check_only_after_a_timeout_without_branches(q, deploy, start, has_answer):
     legal = 'await context.waitFor("legal");'
     before = start + 'await context.waitFor("review", { timeoutSeconds: 60 });' + legal
     q.enqueue(type="order")
@@ -156,7 +156,7 @@ def test_a_removed_earlier_wait_fails_the_check_only_if_it_has_an_answer(q, depl
     deploy(before)
     q.answer(1, "legal", True)
     report = json.loads(deploy(start + legal, end=CHECK.replace("ACCEPT", "")))
-    assert [each["kind"] for each in report["findings"]] == ["changed_steps" if has_answer else "harmless"]
+    assert [each["kind"] for each in report["findings"]] == ["changed_steps" if has_answer or start else "harmless"]
 
 
 def test_the_check_fails_for_a_type_without_a_handler(q: LocalQueue, deploy: Deploy) -> None:

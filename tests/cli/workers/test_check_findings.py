@@ -125,6 +125,10 @@ CASES = {
         lambda: [wait("night", 0), wait("review", 0), 1 / 0],
         lambda: wait("review", 0),
     ),
+    "a removed review that has timed out before a step": (
+        lambda: [wait("review", 0), step("log"), 1 / 0],
+        lambda: step("log"),
+    ),
     "a removed review after a cancelled branch": (review_after_a_cancelled_branch, cancelled_branch),
     "a removed sleep before an ended branch": (
         lambda: [wait("night", 0), step("charge"), wait("review", 0), 1 / 0],
