@@ -48,10 +48,10 @@ RATE_MAX: Final = 500_000
 """More jobs a second than any program adds."""
 DRAIN_S_MAX: Final = 180.0
 CHANGE_MAX: Final = 15.0
-"""By how many percent the last period may differ from the second."""
+"""By how many percent the last period may be worse than the second. It is often better, if the machine speeds up."""
 _JOBS_BYTES_MAX: Final = 2 * (DEFAULTS.retention_jobs + BACKLOG_JOBS_MAX) * (JOB_BYTES + len(TEXT))
-PEAK_MB_MAX: Final = (NODE_BYTES + _JOBS_BYTES_MAX * JOBS_PERCENT // 100) // 1_000_000
-"""What the sizing guide allows a node for the finished jobs and the backlog of both queues."""
+PEAK_MB_MAX: Final = (NODE_BYTES + _JOBS_BYTES_MAX * JOBS_PERCENT // 100 + _JOBS_BYTES_MAX) // 1_000_000
+"""What the sizing guide allows a node for the jobs of both queues, if all of them are replaced during a snapshot."""
 
 _ADDED, _RUN, _IS_ENDING = range(3)
 _REFUSED: Final = re.compile(rb'^cqueue_http_requests_total\{.*"(?:429|5\d\d)".*\} (\S+)$', re.MULTILINE)
@@ -160,8 +160,8 @@ def _measure(flows: list[Flow], seconds: float, directory: Path | None) -> list[
     added = sum(flow.counts[_ADDED] for flow in flows)
     second, last = periods[min(1, count - 1)], periods[-1]
     changes = [
-        scale.at_most("rate, last period against second", _change(sum(last.rates), sum(second.rates)), "%", CHANGE_MAX),
-        scale.at_most("memory, last period against second", _change(last.memory_mb, second.memory_mb), "%", CHANGE_MAX),
+        scale.at_most("fall of the rate since period 2", -_rise(sum(second.rates), sum(last.rates)), "%", CHANGE_MAX),
+        scale.at_most("rise of the memory since period 2", _rise(second.memory_mb, last.memory_mb), "%", CHANGE_MAX),
     ]
     return [
         Figure("jobs", added),
@@ -243,9 +243,9 @@ def _drain(flows: list[Flow], producers: list[int]) -> int:
     return failed
 
 
-def _change(last: float, second: float) -> float:
-    """The difference in percent."""
-    return 100 * abs(last - second) / (second or 1)
+def _rise(before: float, after: float) -> float:
+    """The difference in percent, which is negative for a fall."""
+    return 100 * (after - before) / (before or 1)
 
 
 if __name__ == "__main__":

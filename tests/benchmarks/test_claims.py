@@ -261,7 +261,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "stalled disk": lambda: f"the p99 is at most {max(_all('slow_disks', '.*/ healthy p99')):.1f} times",
     "sustained": lambda: (
         f"{_sustained_rate()} jobs a second in the last ten minutes of an hour: "
-        f"{_one('soak', 'singly', 100)} with single calls and {_one('soak', 'batches', 100)} with batches of 1,000"
+        f"{_one('soak', 'singly', 100)} with single calls and {_one('soak', 'batches', 100)} with batches of 400"
     ),
     "expiry": lambda: f"jobs expired in {_one('expiry', 'until')} s",
     "enqueue during an expiry": lambda: "took {} ms in the median, {} ms at the p99, and {} ms at most".format(
