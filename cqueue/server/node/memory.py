@@ -15,7 +15,7 @@ log = logs.of(__name__)
 MIB: Final = 1024 * 1024
 NODE_BYTES: Final = 300 * MIB
 JOBS_PERCENT: Final = 130
-"""A node needs at most `NODE_BYTES` of memory plus this percentage of the counted size of its jobs."""
+"""While few jobs change, a node needs at most `NODE_BYTES` plus this percentage of the counted size of its jobs."""
 SMALL_NODE_SHARE: Final = 8
 """Jobs may always take 1/SMALL_NODE_SHARE of the memory, since a node with few jobs needs less than `NODE_BYTES`."""
 RESERVE_SHARE: Final = 10
