@@ -33,8 +33,8 @@ from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
 from cqueue import Client, Job, Worker
 from cqueue.forking import fork
+from cqueue.server.core.memory.job_memory import BASE_BYTES
 from cqueue.server.core.state.queues import DEFAULTS
-from cqueue.server.core.types.constants import JOB_BYTES
 from cqueue.server.node.memory import JOBS_PERCENT, NODE_BYTES
 
 PERIOD_S: Final = 600.0
@@ -49,9 +49,11 @@ RATE_MAX: Final = 500_000
 DRAIN_S_MAX: Final = 180.0
 CHANGE_MAX: Final = 15.0
 """By how many percent the last period may be worse than the second. It is often better, if the machine speeds up."""
-_JOBS_BYTES_MAX: Final = 2 * (DEFAULTS.retention_jobs + BACKLOG_JOBS_MAX) * (JOB_BYTES + len(TEXT))
-PEAK_MB_MAX: Final = (NODE_BYTES + _JOBS_BYTES_MAX * JOBS_PERCENT // 100 + _JOBS_BYTES_MAX) // 1_000_000
-"""What the sizing guide allows a node for the jobs of both queues, if all of them are replaced during a snapshot."""
+_JOBS_BYTES_MAX: Final = 2 * (DEFAULTS.retention_jobs + BACKLOG_JOBS_MAX) * (BASE_BYTES + len(TEXT))
+MEDIAN_MB_MAX: Final = (NODE_BYTES + _JOBS_BYTES_MAX * JOBS_PERCENT // 100) // 1_000_000
+"""What the sizing guide allows a node for the jobs of both queues."""
+PEAK_MB_MAX: Final = MEDIAN_MB_MAX + _JOBS_BYTES_MAX // 1_000_000
+"""What the guide allows if all of those jobs are replaced during a snapshot."""
 
 _ADDED, _RUN, _IS_ENDING = range(3)
 _REFUSED: Final = re.compile(rb'^cqueue_http_requests_total\{.*"(?:429|5\d\d)".*\} (\S+)$', re.MULTILINE)
@@ -166,7 +168,7 @@ def _measure(flows: list[Flow], seconds: float, directory: Path | None) -> list[
     return [
         Figure("jobs", added),
         *(Figure(f"{flow.queue}, last period", rate, "jobs/s") for flow, rate in zip(flows, last.rates, strict=True)),
-        Figure("largest node, last period", last.memory_mb, "MB"),
+        scale.at_most("largest node, highest median", max(period.memory_mb for period in periods), "MB", MEDIAN_MB_MAX),
         scale.at_most("largest node, peak", max(period.peak_mb for period in periods), "MB", PEAK_MB_MAX),
         *(changes if count > 2 else []),  # In a shorter run, the last period would be compared with itself.
         scale.at_most("largest backlog", max(period.backlog for period in periods), "jobs", 100_000),

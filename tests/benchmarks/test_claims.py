@@ -173,9 +173,9 @@ def _longest_ms(what: str) -> str:
 
 
 def _sustained_rate() -> str:
-    """The rate of the last period, in which all caches are full."""
+    """The mean rate of the hour."""
     assert "for 3600 s" in _runs()["soak"].about
-    return _near(sum(_all("soak", "singly|batches")), 100)
+    return _near(_all("soak", "jobs$")[0] / 3600, 100)
 
 
 def _node_memory() -> str:
@@ -260,7 +260,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "slow disks": lambda: "takes {:.1f} ms, and {:.1f} ms with".format(*_all("slow_disks", ".*healthy: median")),
     "stalled disk": lambda: f"the p99 is at most {max(_all('slow_disks', '.*/ healthy p99')):.1f} times",
     "sustained": lambda: (
-        f"{_sustained_rate()} jobs a second in the last ten minutes of an hour: "
+        f"{_sustained_rate()} jobs a second for an hour. Its last ten minutes had "
         f"{_one('soak', 'singly', 100)} with single calls and {_one('soak', 'batches', 100)} with batches of 400"
     ),
     "expiry": lambda: f"jobs expired in {_one('expiry', 'until')} s",
