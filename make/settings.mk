@@ -29,10 +29,10 @@ QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
 	'^pytestmark = .*mark\.(agents|browser|celery|docker|frameworks|javascript|long|lowest|package|probe|relay|root|sqs)\b' tests))
-NAMED_PARTS := tasks workers core raft web
+NAMED_PARTS := tasks steps core raft web
 QUICK_PARTS := $(addprefix quick-,$(NAMED_PARTS) others)
 TESTS_OF_tasks := $(addprefix tests/,cli tasks)
-TESTS_OF_workers := tests/worker
+TESTS_OF_steps := tests/worker/steps
 TESTS_OF_core := tests/server/core
 TESTS_OF_raft := $(addprefix tests/,server/raft server/replica simulation)
 TESTS_OF_web := tests/server/web
