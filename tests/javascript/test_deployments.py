@@ -99,22 +99,6 @@ def test_the_options_of_a_handler_hold_for_a_job_that_lacks_them(q: LocalQueue, 
     assert [(job.result, job.max_attempts) for job in q.iter_jobs(type="refund")] == [("refunded", 7)] * 2
 
 
-def test_the_check_gives_a_branch_that_reads_as_much_time_as_a_worker_does(q: LocalQueue, deploy: Deploy) -> None:
-    handler = """
-        const review = async () => {
-            await pause(400);
-            await context.step("ask", () => 1);
-            await context.waitFor("review");
-        };
-        const pack = async () => { await context.waitFor("packed"); };
-        await Promise.all([review(), pack()]);
-    """
-    q.enqueue(type="order")
-    deploy(handler)
-    assert [step.name for step in q.get(1).steps] == ["ask"]
-    assert json.loads(deploy(handler, end=CHECK.replace("ACCEPT", "")))["findings"] == []
-
-
 CHANGES: Final = {
     "patched": (CHARGE + REVIEW + SHIP, True, []),
     "renamed": (CHARGE.replace("charge", "pay") + SHIP, False, ["harmed"]),

@@ -54,8 +54,7 @@ LONG_WAIT_S: Final = 60.0
 CHECK_QUIET_S: Final = 0.25
 """In `cqueue check`, how long other branches get to come to stored work, before a new step or wait ends the replay.
 
-While a branch is busy, they get `BUSY_BRANCH_S`, as from a worker. Both times are counted in polls, and not by the
-clock, because a busy machine stalls the other branches, too.
+It is counted in polls, and not by the clock, because a busy machine stalls the other branches, too.
 """
 
 # -- whether a step runs ---------------------------------------------------------------------------

@@ -147,21 +147,6 @@ def test_the_finding_for_changed_code(q, findings_of, case, wording):
     assert (findings_of(after) or "no finding") == wording
 
 
-def test_a_branch_that_reads_before_its_step_gets_as_much_time_as_from_a_worker(q, findings_of):
-    async def review():
-        await asyncio.sleep(0.4)
-        await context().step_async("ask", str)
-        await context().wait_for_async("review")
-
-    async def order():
-        await asyncio.gather(review(), context().wait_for_async("packed"))
-
-    q.enqueue(type="order")
-    q.run_due(app_of(order))
-    assert [each.name for each in q.get(1).steps] == ["ask"]
-    assert findings_of(order) == []
-
-
 @pytest.mark.parametrize(("has_answer", "kind"), [(True, "changed_steps"), (False, "harmless")])
 @pytest.mark.parametrize("has_branch", [False, True])
 def test_a_removed_earlier_wait_fails_the_check_only_if_it_has_an_answer(q, findings_of, has_branch, has_answer, kind):

@@ -46,6 +46,6 @@ export const LONG_WAIT_SECONDS = 60;
 
 /**
  * In a check, the race between a wait or new step and a branch that is on its way to stored work. After this time
- * without an outcome, the check reports that work as unreached. With parallel branches, it waits `BUSY_BRANCH_MS`.
+ * without an outcome, the check reports that work as unreached.
  */
 export const CHECK_QUIET_MS = 250;
